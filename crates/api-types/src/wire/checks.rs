@@ -37,6 +37,8 @@ object! {
         /// loop, 1001 a timeout, and 1002 a closed port.
         pages: BTreeMap<String, u16> = "Pages";
         mounts: Vec<MountChecks> = "Mounts";
+        /// The databases outside all mounts, unless their loss was accepted. They end with the task.
+        unmounted_databases: Vec<String> = "UnmountedDatabases" omitempty;
     }
 
     MountChecks {
@@ -46,6 +48,8 @@ object! {
         is_replaced: bool = "Replaced" omitempty;
         /// That directory was deleted, rather than moved.
         is_deleted: bool = "Deleted" omitempty;
+        /// The mount is a file that no longer has a name on the host, so it ends with the task.
+        is_unlinked: bool = "Unlinked" omitempty;
         /// The data directories that the task has open.
         open: Vec<String> = "Open";
         /// The task has none open, and no file is named like a database.

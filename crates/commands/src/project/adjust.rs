@@ -44,6 +44,14 @@ pub(super) struct ScaleArgs {
     scales: Vec<(String, u64)>,
 }
 
+#[derive(Debug, Args)]
+pub(super) struct StopArgs {
+    #[command(flatten)]
+    safety: SafetyArgs,
+    #[command(flatten)]
+    confirmation: Confirmation,
+}
+
 // No doc comment, because clap would use it as the help text of each command.
 #[derive(Debug, Default, Args)]
 pub(super) struct Flags {
@@ -88,8 +96,13 @@ pub(super) async fn scale(project: &Project<'_>, args: &ScaleArgs) -> Result {
     Ok(())
 }
 
-pub(super) async fn stop(project: &Project<'_>) -> Result {
-    run(project, &Flags::default(), &|_| Ok(Adjustment::Stop)).await?;
+pub(super) async fn stop(project: &Project<'_>, args: &StopArgs) -> Result {
+    let flags = Flags {
+        safety: args.safety.clone(),
+        confirmation: args.confirmation,
+        ..Flags::default()
+    };
+    run(project, &flags, &|_| Ok(Adjustment::Stop)).await?;
     output::line(format!(
         "Stopped {0}. Its data and history are kept. To start it: shoal project -p {0} start",
         project.name

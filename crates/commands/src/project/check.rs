@@ -1,8 +1,13 @@
 //! `shoal project check`: shows what each service is seen to do, and what it no longer does.
 
 use clap::Args;
-use shoal_api_types::wire::{ChecksRequest, ServiceChecks};
-use shoal_project::{plan::evidence, run::retry::retry, text::printable::one_line};
+use shoal_api_types::wire::{Checks, ChecksRequest, ServiceChecks};
+use shoal_project::{
+    model::hazard::Hazard,
+    plan::{evidence, hazards::discarded, safety},
+    run::retry::retry,
+    text::printable::one_line,
+};
 use shoal_types::behavior::Status;
 
 use super::Project;
@@ -46,6 +51,7 @@ pub(super) async fn run(project: &Project<'_>, args: &CheckArgs) -> Result {
             .iter()
             .chain(&stored.losses)
             .any(|loss| loss.id == *id)
+            || unmounted(&checks).any(|hazard| hazard.id == *id)
     };
     if let Some(id) = args.accept.iter().find(|id| !is_lost(id)) {
         return Err(CliError::message(format!(
@@ -61,14 +67,20 @@ pub(super) async fn run(project: &Project<'_>, args: &CheckArgs) -> Result {
             "the project's deployment has not finished: pass --accept to shoal deploy instead",
         ));
     }
-    if !(is_deploying || checks.losses.is_empty() && stored.losses.is_empty()) {
-        checks = send(ChecksRequest {
+    let has_news = !checks.losses.is_empty() || !stored.losses.is_empty();
+    if !is_deploying {
+        // The problem about a database outside volumes also starts and ends with what is stored.
+        let learned = send(ChecksRequest {
             learn: true,
-            confirm: true,
+            confirm: has_news,
+            pages: has_news,
             accept: args.accept.clone(),
             ..request
         })
         .await?;
+        if has_news {
+            checks = learned;
+        }
     }
 
     if checks.services.is_empty() && checks.losses.is_empty() {
@@ -96,6 +108,12 @@ pub(super) async fn run(project: &Project<'_>, args: &CheckArgs) -> Result {
         )));
     }
 
+    let open = unmounted(&checks).filter(|hazard| !args.accept.contains(&hazard.id));
+    let lines: Vec<_> = open.map(|hazard| safety::line(&hazard)).collect();
+    if !lines.is_empty() {
+        return Err(CliError::message(format!("\n{}", lines.join("\n"))));
+    }
+
     // Such a page is no loss, because it has never been seen to work.
     let mut pages = checks.services.iter().flat_map(|own| &own.pages);
     // Projects often publish a port for a feature that they do not use.
@@ -113,6 +131,10 @@ pub(super) async fn run(project: &Project<'_>, args: &CheckArgs) -> Result {
         )));
     }
     CliError::exit_with(checks.services.iter().any(|own| own.is_unreachable).into())
+}
+
+fn unmounted(checks: &Checks) -> impl Iterator<Item = Hazard> {
+    checks.services.iter().flat_map(discarded::databases)
 }
 
 fn facts(service: &ServiceChecks) -> Vec<String> {

@@ -99,7 +99,7 @@ enum ProjectCommand {
     /// Set the number of replicas until the next deployment
     Scale(adjust::ScaleArgs),
     /// Stop all services, and keep their data and history
-    Stop,
+    Stop(adjust::StopArgs),
     /// Start a stopped project
     Start(adjust::Flags),
     /// List the deployments, or show the changes and migration output of one
@@ -163,7 +163,7 @@ pub(crate) async fn run(session: &Session, args: ProjectArgs) -> Result {
         ProjectCommand::Restore(args) => Box::pin(restore::run(project, args)).await,
         ProjectCommand::Rm(args) => Box::pin(remove::run(project, args)).await,
         ProjectCommand::Scale(args) => Box::pin(adjust::scale(project, args)).await,
-        ProjectCommand::Stop => Box::pin(adjust::stop(project)).await,
+        ProjectCommand::Stop(args) => Box::pin(adjust::stop(project, args)).await,
         ProjectCommand::Start(flags) => Box::pin(adjust::start(project, flags)).await,
         ProjectCommand::History(args) => Box::pin(history::run(project, args)).await,
         ProjectCommand::Logs(args) => Box::pin(logs::run(project, args)).await,

@@ -24,6 +24,7 @@ pub(super) fn check(findings: &mut Findings<'_>) {
         .collect();
     for stack in stacks {
         check_losses(findings, stack);
+        check_unmounted(findings, stack);
         check_rollback(findings, stack);
     }
 }
@@ -40,6 +41,29 @@ fn check_losses(findings: &mut Findings<'_>, stack: &str) {
         if let Some(service) = state.service_named(&loss.service).filter(|_| !is_hidden) {
             let command = format!("shoal project -p {} check", quoted(stack));
             findings.add_service(ProblemKind::CheckFailed, service, &loss.message, command);
+        }
+    }
+}
+
+/// A crash or a reboot loses such a database too, so it cannot wait for the next plan's hazard.
+fn check_unmounted(findings: &mut Findings<'_>, stack: &str) {
+    let state = findings.state;
+    let baselines = facts::of(state, stack)
+        .into_iter()
+        .flat_map(|facts| &facts.services);
+    for (name, baseline) in baselines {
+        let mut paths = baseline
+            .behavior
+            .unmounted_databases
+            .difference(&baseline.expendable);
+        let service = state
+            .service_named(name)
+            .filter(|own| own.replicas() != Some(0));
+        if let (Some(path), Some(service)) = (paths.next(), service) {
+            let message =
+                format!("has the database {path} outside all volumes, so a restart would lose it");
+            let command = format!("shoal project -p {} check", quoted(stack));
+            findings.add_service(ProblemKind::DatabaseUnmounted, service, &message, command);
         }
     }
 }

@@ -175,8 +175,9 @@ fn inspect(usage: &mut MountUse, mount: &MountPoint, program: &Program, probe: &
     let replaced = find_original(mount, program);
     let Some(mut entries) = list(program, &mount.target) else {
         // A mounted file keeps its content even if it was deleted.
-        usage.content = replaced.map(|_| Content {
+        usage.content = replaced.map(|own| Content {
             is_replaced: true,
+            is_unlinked: own.nlink() == 0,
             ..Content::default()
         });
         return;
@@ -199,6 +200,7 @@ fn inspect(usage: &mut MountUse, mount: &MountPoint, program: &Program, probe: &
     usage.content = Some(Content {
         is_replaced: replaced.is_some(),
         is_deleted: replaced.is_some_and(|own| own.nlink() == 0),
+        is_unlinked: false,
         removed: remembered.filter(is_removed).cloned().collect(),
         has_database: entries
             .iter()

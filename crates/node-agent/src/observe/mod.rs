@@ -4,11 +4,15 @@ mod files;
 mod pages;
 mod processes;
 mod stores;
+mod unmounted;
 
 use std::{collections::BTreeMap, time::Duration};
 
 use futures_util::{StreamExt as _, stream};
-use shoal_engine::{runtime::Phase, sockets};
+use shoal_engine::{
+    runtime::{Changes, Phase, StorageDriver},
+    sockets,
+};
 use shoal_transport::{session, stream::Stream};
 use shoal_types::{
     TaskId,
@@ -101,6 +105,7 @@ async fn observe(context: &WorkerContext, task: &Task, probe: &Probe) -> Option<
     }
 
     let (volumes, task, probe) = (engine.volumes().clone(), task.clone(), probe.clone());
+    let runtime = engine.runtime().clone();
     let scan = spawn_blocking(move || {
         let program = pids.and_then(|(first, all)| processes::read(first, &all));
         behavior.is_running = program.is_some();
@@ -112,6 +117,18 @@ async fn observe(context: &WorkerContext, task: &Task, probe: &Probe) -> Option<
             program.as_ref(),
             &probe,
         );
+
+        if let Some(program) = &program {
+            // With another driver, the changes would be computed from all files.
+            let has_layer = runtime.storage_driver() == StorageDriver::Overlay;
+            let layer = has_layer
+                .then(|| runtime.changes(id.as_str(), false).ok())
+                .flatten();
+            behavior.unmounted_databases =
+                unmounted::databases(program, layer.as_ref().map(Changes::path), |path| {
+                    mounts.iter().any(|mount| path.starts_with(&mount.target))
+                });
+        }
         behavior
     });
     timeout(FILES_TIMEOUT, scan).await.ok()?.ok()

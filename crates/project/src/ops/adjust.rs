@@ -24,8 +24,9 @@ pub async fn plan(
     };
 
     // The survey shows stopped services as they would run, but a stop starts none of them.
-    if !matches!(adjustment, Adjustment::Stop) {
-        proposal.hazards = hazards::of(cx, &proposal.survey.stack(), proposal.view()).await?;
-    }
+    proposal.hazards = match adjustment {
+        Adjustment::Stop => hazards::of_stop(cx, &proposal.survey).await?,
+        _ => hazards::of(cx, &proposal.survey.stack(), proposal.view()).await?,
+    };
     Ok(proposal)
 }

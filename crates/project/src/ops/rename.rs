@@ -98,7 +98,12 @@ pub async fn plan<'a>(cx: &Context, request: Request<'a>) -> Result<Option<Renam
         .iter()
         .filter_map(|new| servers::second(&view, new))
         .collect();
-    hazards.extend(vanished);
+    hazards.extend(hazards::of_stop(cx, &surveys[usize::from(request.is_undo)]).await?);
+    for hazard in vanished {
+        if hazards.iter().all(|other| other.id != hazard.id) {
+            hazards.push(hazard);
+        }
+    }
 
     Ok(Some(Rename {
         lines,

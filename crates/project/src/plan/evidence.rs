@@ -92,11 +92,14 @@ pub(crate) fn request(
         )))
     });
 
-    // Several services may share a replaced host path, so the leader finds their losses itself.
-    let paths = hazards
+    // Several services may share a replaced host path, so the leader finds their losses itself. It
+    // also remembers the databases outside volumes, even one that a plan did not have to ask about.
+    let paths = consent
+        .accept
         .iter()
-        .filter(|own| own.id.starts_with(&Kind::Detach.id("/")) && consent.accepts(own))
-        .map(|own| own.id.clone());
+        .filter(|id| is_unmounted(id) || hazards.iter().any(|own| own.id == **id))
+        .filter(|id| id.starts_with(&Kind::Detach.id("")) && id.contains(":/"))
+        .cloned();
 
     let services = recipe.into_iter().flat_map(|recipe| &recipe.services);
     let depends_on = services.filter_map(|(name, own)| {
@@ -110,6 +113,12 @@ pub(crate) fn request(
         depends_on: depends_on.collect(),
         ..ChecksRequest::default()
     }
+}
+
+/// Returns whether `id` accepts the loss of a database outside all volumes.
+pub(crate) fn is_unmounted(id: &str) -> bool {
+    id.strip_prefix(&Kind::Detach.id(""))
+        .is_some_and(|rest| !rest.starts_with('/') && rest.contains(":/"))
 }
 
 pub fn line(loss: &LostFact) -> String {

@@ -2,6 +2,7 @@
 
 use shoal_api_types::wire::DataEntry;
 
+use super::evidence::is_unmounted;
 use crate::{
     error::{CliError, Result},
     model::{
@@ -89,7 +90,9 @@ impl Safety {
     /// Says what each `--accept` that names no hazard of the plan does.
     pub fn notes(&self, hazards: &[Hazard], storage: &Storage) -> Vec<String> {
         let others = self.accept.iter().filter(|id| {
-            !id.starts_with(&Kind::Lost.id("")) && hazards.iter().all(|hazard| hazard.id != **id)
+            !id.starts_with(&Kind::Lost.id(""))
+                && !is_unmounted(id)
+                && hazards.iter().all(|hazard| hazard.id != **id)
         });
         others
             .map(|id| {

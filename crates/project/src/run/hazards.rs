@@ -13,8 +13,8 @@ use super::{
 };
 use crate::{
     error::Result,
-    model::{hazard::Hazard, history::History, stack::Stack},
-    plan::hazards::{Findings, Lookup, assess, view::View},
+    model::{hazard::Hazard, history::History, stack::Stack, survey::Survey},
+    plan::hazards::{Findings, Lookup, assess, discarded, view::View},
     text::printable::one_line,
 };
 
@@ -31,6 +31,15 @@ pub async fn of(api: &Context, stack: &Stack<'_>, view: View<'_>) -> Result<Vec<
             Err(lookup) => Box::pin(answer(api, stack, lookup, &mut findings, false)).await?,
         }
     }
+}
+
+/// Returns the hazards of stopping all tasks of a project.
+pub async fn of_stop(api: &Context, survey: &Survey) -> Result<Vec<Hazard>> {
+    let usage = usage(api, &survey.name).await?;
+    let services = survey.existing.services.iter();
+    Ok(services
+        .flat_map(|own| discarded::of(&own.spec, &usage))
+        .collect())
 }
 
 pub async fn answer(

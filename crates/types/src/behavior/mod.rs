@@ -57,6 +57,9 @@ pub struct Behavior {
     pub other_files: BTreeSet<String>,
     /// Whether any such file may hold data, including those whose names change.
     pub has_local_data: Option<bool>,
+    /// The databases that the task has written outside all mounts, and that end with it.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub unmounted_databases: BTreeSet<String>,
     /// Whether other containers can reach any TCP port, including an ephemeral one.
     pub listens: Option<bool>,
     pub image: ImageTraits,
@@ -111,6 +114,8 @@ pub struct Content {
     pub is_replaced: bool,
     /// That directory was deleted, so it has no files that a restart could leave behind.
     pub is_deleted: bool,
+    /// The mount is a file that no longer has a name on the host, so it ends with the task.
+    pub is_unlinked: bool,
     /// The directories at the top of a volume. `None` if there are too many to list.
     pub subdirectories: Option<BTreeSet<String>>,
 }
@@ -135,6 +140,15 @@ pub struct Baseline {
     pub fingerprint: String,
     /// How long a running task has needed to open its ports and serve its pages.
     pub startup: Duration,
+    /// The paths of [`Behavior::unmounted_databases`] whose loss a user has accepted.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub expendable: BTreeSet<String>,
+}
+
+/// Returns the start of the arguments of `--accept` that give up a database in a container of
+/// `service`. The database's path follows it.
+pub fn unmounted_prefix(service: &str) -> String {
+    format!("detach:{service}:")
 }
 
 /// Something that a service did, and no longer does.

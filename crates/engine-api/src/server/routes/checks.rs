@@ -107,6 +107,7 @@ fn show(sighting: Sighting) -> wire::ServiceChecks {
             is_writable: usage.is_writable,
             is_replaced: usage.content.as_ref().is_some_and(|own| own.is_replaced),
             is_deleted: usage.content.as_ref().is_some_and(|own| own.is_deleted),
+            is_unlinked: usage.content.as_ref().is_some_and(|own| own.is_unlinked),
             open: usage
                 .directories
                 .iter()
@@ -131,6 +132,7 @@ fn show(sighting: Sighting) -> wire::ServiceChecks {
             .map(|(name, (_, status))| (name, status.0))
             .collect(),
         mounts: mounts.collect(),
+        unmounted_databases: behavior.unmounted_databases.into_iter().collect(),
     }
 }
 

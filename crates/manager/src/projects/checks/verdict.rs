@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, time::Duration};
 use shoal_raft_store::State;
 use shoal_types::{
     TaskId, TaskState, Timestamp,
-    behavior::{Baseline, Behavior, Facts, LABEL, Loss, LossKind},
+    behavior::{Baseline, Behavior, Facts, LABEL, Loss, LossKind, unmounted_prefix},
     database::Database,
     format::FeatureLevel,
     object::{Node, Task, project::RenameMark},
@@ -99,6 +99,7 @@ pub(super) fn judge(
             ..Sighting::default()
         };
         let is_compared = project.examine(subject, &mut sighting, &mut verdict);
+        project.give_up_databases(&mut sighting, &mut verdict.facts);
         verdict.services.push(sighting);
 
         // Only an observation or a user ends a problem.
@@ -176,6 +177,24 @@ impl Project<'_> {
                     });
                 }
             }
+        }
+    }
+
+    /// Remembers the databases outside volumes whose loss is accepted, and hides them from `sighting`.
+    fn give_up_databases(&self, sighting: &mut Sighting, facts: &mut Facts) {
+        let prefix = unmounted_prefix(&sighting.name);
+        let ids = self.request.accept.iter();
+        let accepted: Vec<_> = ids.filter_map(|id| id.strip_prefix(&prefix)).collect();
+        if !accepted.is_empty() {
+            let baseline = facts.services.entry(sighting.name.clone()).or_default();
+            baseline
+                .expendable
+                .extend(accepted.into_iter().map(str::to_owned));
+        }
+
+        if let Some(baseline) = facts.services.get(&sighting.name) {
+            let found = &mut sighting.behavior.unmounted_databases;
+            found.retain(|path| !baseline.expendable.contains(path));
         }
     }
 

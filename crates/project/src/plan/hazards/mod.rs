@@ -6,6 +6,7 @@
 pub(crate) mod access;
 pub(crate) mod data;
 mod directory;
+pub mod discarded;
 pub mod images;
 pub mod secrets;
 pub(crate) mod servers;
@@ -64,11 +65,11 @@ pub(crate) fn assess(mut view: View<'_>, findings: &Findings) -> Result<Vec<Haza
         }
     }
 
-    // Only the nodes know whether a task still has the files that are at its host paths.
+    // Only the nodes know what a task has written, and whether its host paths still have that.
     let is_remounted = |&(old, new): &(&ServiceSpec, Option<&ServiceSpec>)| {
         new.is_some_and(|new| !data::remounted(&view, old, new).is_empty())
     };
-    if view.lineage().iter().any(is_remounted) {
+    if !view.ended.is_empty() || view.lineage().iter().any(is_remounted) {
         view.usage = findings.usage.clone().ok_or(Lookup::Usage)?;
     }
 
@@ -119,6 +120,9 @@ pub fn find(view: &View<'_>) -> Vec<Hazard> {
     hazards.extend(access::withdrawn(view));
     let lineage = view.lineage();
     for &(old, new) in &lineage {
+        if view.ended.contains(&old.name) {
+            hazards.extend(discarded::of(old, &view.usage));
+        }
         hazards.extend(data::detached(view, old, new));
         hazards.extend(data::writers(view, old));
         if let Some(new) = new.filter(|new| *new != old) {

@@ -21,6 +21,7 @@ use crate::{
         step::{Plan, Step},
         survey::Survey,
     },
+    plan::rehearsal::starts_tasks,
     translate::renames,
 };
 
@@ -32,6 +33,8 @@ pub struct View<'a> {
     pub after: Vec<ServiceSpec>,
     /// The services that are removed, or that stay although the files no longer have them.
     pub obsolete: BTreeSet<String>,
+    /// The services whose running tasks the change ends.
+    pub ended: BTreeSet<String>,
     /// The services that the project builds, or that depend on a server.
     pub applications: BTreeSet<String>,
     pub records: &'a [Record],
@@ -59,7 +62,17 @@ pub struct View<'a> {
 impl<'a> View<'a> {
     /// Describes `plan` with all facts of the survey.
     pub fn of(survey: &'a Survey, plan: &Plan) -> Self {
+        let ended = plan.steps.iter().filter_map(|step| {
+            if let Step::Remove(old) = step {
+                return Some(&**old);
+            }
+            let new = step.write()?;
+            new.old
+                .as_ref()
+                .filter(|_| starts_tasks(new, &survey.existing.networks))
+        });
         Self {
+            ended: ended.map(|old| old.spec.name.clone()).collect(),
             all_services: &survey.all_services,
             variables: survey.stored(),
             reverted: &survey.existing.replaced.reverted,

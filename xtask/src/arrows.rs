@@ -86,6 +86,7 @@ const MAY_KNOW: &[(&str, &[&str])] = &[
             "shoal-engine",
             "shoal-manager",
             "shoal-oidc",
+            "shoal-project",
             "shoal-types",
             "shoal-web",
         ],

@@ -41,6 +41,10 @@ object! {
         deployment: Option<u64> = "Deployment" omitempty;
         /// Allows a point that lacks some of the project's volumes.
         partial: bool = "Partial" omitempty;
+        /// Restores only the volumes, and keeps the current services, variables and secrets.
+        data_only: bool = "DataOnly" omitempty;
+        /// The IDs of the plan's hazards that are intended. Any other one refuses the restore.
+        accept: Vec<String> = "Accept" omitempty;
         /// The user name for the history.
         user: String = "User" omitempty;
     }
@@ -54,6 +58,15 @@ object! {
         services: Vec<String> = "Services";
         /// The services that the restore installs. Releases before 0.6.0 omit them.
         specs: Vec<super::ServiceSpec> = "Specs" omitempty;
+        /// What the restore may damage. Releases before 0.7.0 omit them, and ignore `DataOnly`.
+        hazards: Option<Vec<RestoreHazard>> = "Hazards" omitempty;
+    }
+
+    RestoreHazard {
+        /// The value for `Accept`.
+        id: String = "ID";
+        service: String = "Service";
+        message: String = "Message";
     }
 
     /// The current or last restore of a project.

@@ -32,6 +32,9 @@ pub(crate) struct RestoreArgs {
     cancel: bool,
     #[command(flatten)]
     consent: Consent,
+    /// Restore only the volumes, and keep the current services, variables and secrets
+    #[arg(long, conflicts_with_all = ["cancel", "list"])]
+    data_only: bool,
     #[command(flatten)]
     format: TableFormat,
     /// List the restore points, newest first
@@ -113,7 +116,7 @@ pub(super) async fn run(project: &Project<'_>, args: &RestoreArgs) -> Result {
         point: args.point.clone().unwrap_or_default(),
         undo: args.undo,
         partial: args.partial,
-
+        data_only: args.data_only,
         ..ProjectRestoreRequest::default()
     };
     let flags = Flags {

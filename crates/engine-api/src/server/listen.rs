@@ -225,6 +225,30 @@ impl RoutedPage {
     }
 }
 
+/// Returns a client with which the daemon reads its own API, as an administrator.
+pub(super) fn local_client(backend: &super::Backend) -> Client {
+    Client::new(Endpoint::Custom(Arc::new(LocalDialer(Api::new(
+        backend.clone(),
+    )))))
+}
+
+#[derive(Debug)]
+struct LocalDialer(Api);
+
+impl Dialer for LocalDialer {
+    fn dial(&self) -> BoxFuture<'_, io::Result<client::Connection>> {
+        let (near, far) = tokio::io::duplex(64 << 10);
+        tokio::spawn(serve_stream(self.0.clone(), far));
+        Box::pin(async { Ok(client::Connection::new(near)) })
+    }
+}
+
+impl fmt::Display for LocalDialer {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("this manager")
+    }
+}
+
 /// Connects the web page to the API in memory. Its requests are authenticated and audited like those of any client.
 #[derive(Debug)]
 struct PageDialer(Api);

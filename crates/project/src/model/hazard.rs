@@ -1,6 +1,6 @@
 //! A change that may damage production, and that needs consent.
 
-use shoal_api_types::wire::DataEntry;
+use shoal_api_types::wire::{DataEntry, RestoreHazard};
 
 use crate::text::printable;
 
@@ -31,6 +31,20 @@ pub enum Kind {
 }
 
 impl Kind {
+    const ALL: [Self; 11] = [
+        Self::Detach,
+        Self::Writers,
+        Self::Downgrade,
+        Self::Upgrade,
+        Self::Secret,
+        Self::Behind,
+        Self::Expose,
+        Self::Docker,
+        Self::Image,
+        Self::Setting,
+        Self::Lost,
+    ];
+
     /// In the order of the variants.
     pub const NAMES: &[&str] = &[
         "detach",
@@ -77,6 +91,22 @@ impl Hazard {
             text: printable::one_line(text).into_owned(),
             detached: None,
             carry: None,
+        }
+    }
+}
+
+impl From<&RestoreHazard> for Hazard {
+    fn from(shown: &RestoreHazard) -> Self {
+        let mut kinds = Kind::ALL.into_iter();
+        let kind = kinds.find(|kind| shown.id.starts_with(&kind.id("")));
+        Self {
+            id: shown.id.clone(),
+            ..Self::new(
+                kind.unwrap_or(Kind::Lost),
+                "",
+                &shown.service,
+                &shown.message,
+            )
         }
     }
 }

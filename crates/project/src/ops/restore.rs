@@ -4,9 +4,7 @@
 
 use std::time::Duration;
 
-use shoal_api_types::wire::{
-    ProjectRestorePlan, ProjectRestoreRequest, ProjectRestoreStatus, ServiceSpec,
-};
+use shoal_api_types::wire::{ProjectRestorePlan, ProjectRestoreRequest, ProjectRestoreStatus};
 use shoal_types::object::project::{Action, Activity, Remedy};
 
 use super::rename;
@@ -14,17 +12,20 @@ use crate::{
     error::{CliError, Result},
     model::{
         event::{Channel, Fraction, ProgressLines},
-        hazard::{Hazard, Kind},
+        hazard::Hazard,
         held::is_held,
         stack::NAMESPACE,
-        step::{Plan, Step, Submission},
         survey::Survey,
     },
-    plan::{
-        hazards::{access, data, view::View},
-        safety::Safety,
+    plan::safety::Safety,
+    run::{
+        checks,
+        context::Context,
+        ready,
+        restore_hazards::{self, Restoration},
+        retry::retry,
+        wait::Wait,
     },
-    run::{checks, context::Context, hazards, ready, retry::retry, wait::Wait},
 };
 
 /// The seconds that the restored services get to start.
@@ -39,29 +40,29 @@ pub struct Restore {
 }
 
 pub async fn plan(cx: &Context, name: &str, mut request: ProjectRestoreRequest) -> Result<Restore> {
-    let survey = Box::pin(Survey::read(cx, name, false)).await?;
-    // A newer leader checks this itself, and lets a repeated request watch a running restore.
-    if survey.history.activity.is_none() {
-        survey.check(Action::Restore)?;
-    }
-
     request.user = cx.caller.user();
     let plan = cx
         .restore_project(name, &request, true)
         .await
         .map_err(explained)?;
-    let change = equivalent_plan(&survey, &plan.specs);
-    let view = View::of(&survey, &change);
-    let mut own = access::dropped(&view);
-    own.extend(data::displaced(&view, &hazards::usage(cx, name).await?));
-    let mut hazards = hazards::of(cx, &survey.stack(), view).await?;
-    // The data returns together with the mounts, images and secrets that belong to it.
-    hazards.retain(|hazard| match hazard.kind {
-        Kind::Writers | Kind::Expose => true,
-        Kind::Upgrade | Kind::Downgrade => !plan.point.is_complete,
-        _ => false,
-    });
-    hazards.extend(own);
+    let hazards = match &plan.hazards {
+        Some(found) => found.iter().map(Hazard::from).collect(),
+        None if request.data_only => {
+            return Err(CliError::message(
+                "restoring only the data needs release 0.7.0 on the managers: upgrade them",
+            ));
+        }
+        // A leader of the previous release leaves this to its client.
+        None => {
+            let restore = Restoration {
+                installed: Some(plan.specs.clone()),
+                is_complete: plan.point.is_complete,
+                is_undo: request.undo,
+                ..Restoration::default()
+            };
+            Box::pin(restore_hazards::find(cx, name, &restore)).await?
+        }
+    };
 
     Ok(Restore {
         plan,
@@ -69,24 +70,6 @@ pub async fn plan(cx: &Context, name: &str, mut request: ProjectRestoreRequest) 
         name: name.to_owned(),
         request,
     })
-}
-
-/// Returns the steps that would install `specs`. An older leader reports none.
-fn equivalent_plan(survey: &Survey, specs: &[ServiceSpec]) -> Plan {
-    let mut plan = Plan::default();
-    let removed = survey
-        .existing
-        .services
-        .iter()
-        .filter(|old| !specs.is_empty() && specs.iter().all(|new| new.name != old.spec.name));
-    plan.remove(removed.collect(), false);
-
-    let submissions = specs
-        .iter()
-        .map(|new| Submission::new(survey.existing.service(&new.name), new.clone()));
-    plan.steps
-        .extend(submissions.map(Box::new).map(Step::Submit));
-    plan
 }
 
 /// Fails unless the data is in place, and the services run within `timeout`.
@@ -105,6 +88,8 @@ pub async fn apply(
         let confirmed = ProjectRestoreRequest {
             point: plan.point.id,
             partial: restore.request.partial,
+            data_only: restore.request.data_only,
+            accept: restore.hazards.iter().map(|own| own.id.clone()).collect(),
             user: restore.request.user,
             ..ProjectRestoreRequest::default()
         };

@@ -33,6 +33,7 @@ pub(crate) mod pull_policy;
 pub mod queue;
 pub mod ready;
 pub(crate) mod rehearsal;
+pub mod restore_hazards;
 pub mod retry;
 pub mod rollout;
 pub mod stopped;

@@ -129,7 +129,7 @@ async fn restore_point(api: &Client, form: &Fields) -> Result<String, ActionErro
         ));
     }
 
-    let request = shoal_api_types::wire::ProjectRestoreRequest {
+    let mut request = shoal_api_types::wire::ProjectRestoreRequest {
         point: point.to_owned(),
         partial: !form.get("partial").is_empty(),
         user: "web page".to_owned(),
@@ -146,6 +146,7 @@ async fn restore_point(api: &Client, form: &Fields) -> Result<String, ActionErro
                 "Nothing was restored, because {text}. Reload the page to accept that."
             )));
         }
+        request.accept.push(id.clone());
     }
 
     // The leader first downloads the images, so the usual timeout is too short.

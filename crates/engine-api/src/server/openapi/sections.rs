@@ -400,7 +400,7 @@ fn points() -> Vec<Operation> {
             .optional::<bool>("all", "Also copies the unprotected volumes.")
             .returns(200, json::<wire::RestorePointCreated>()),
         Operation::new("POST /swarm/stacks/{name}/restore", "restoreProject")
-            .doc("Starts to return a project to a restore point, and returns without waiting.")
+            .doc("Starts to return a project to a restore point, and returns without waiting. Fails with 409 unless `Accept` names each hazard that a dry run lists.")
             .with(dry_run)
             .accepts(json::<wire::ProjectRestoreRequest>())
             .returns(200, json::<wire::ProjectRestorePlan>()),

@@ -34,6 +34,7 @@ mod points;
 mod port_forward;
 mod recovery;
 mod registry_auth;
+mod restore_hazards;
 mod retirement;
 mod route_labels;
 mod route_status;

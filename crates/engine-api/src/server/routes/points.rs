@@ -13,11 +13,10 @@ use shoal_types::{
 use super::{
     backups,
     deployments::{check_stack, check_text},
-    feature_gate,
+    feature_gate, restore_hazards,
     volume_snapshots::storage,
 };
 use crate::{
-    convert,
     server::{
         access::auth::Caller,
         backend::Backend,
@@ -91,21 +90,26 @@ pub(crate) async fn restore(
             user: body.user,
             token: caller.token_name().unwrap_or_default().to_owned(),
         },
-        is_dry_run: query.flag("dryRun"),
+        is_data_only: body.data_only,
     };
 
-    let plan = Box::pin(storage(&backend)?.restore_project(&request)).await?;
+    let (control, mut hazards) = (storage(&backend)?, Vec::new());
+    let mut plan = Box::pin(control.plan_restore(&request)).await?;
+    if plan.restore.is_none() {
+        hazards = restore_hazards::find(&backend, &request, &plan).await?;
+        if !query.flag("dryRun") {
+            restore_hazards::check(&hazards, &body.accept)?;
+            Box::pin(control.start_restore(&request, &mut plan)).await?;
+        }
+    }
+
     Ok(Json(wire::ProjectRestorePlan {
         id: plan.restore.map(|id| id.to_string()).unwrap_or_default(),
         point: show(plan.point),
         changes: plan.lines,
         services: plan.services.iter().map(|own| own.id.to_string()).collect(),
-        // Only administrators reach this route, so nothing is redacted.
-        specs: plan
-            .services
-            .iter()
-            .map(|own| convert::service_spec_out(&own.spec, false))
-            .collect(),
+        specs: restore_hazards::specs(&plan.services),
+        hazards: Some(hazards),
     }))
 }
 

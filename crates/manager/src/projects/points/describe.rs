@@ -199,3 +199,13 @@ fn files<K: NamedKind<Body = File>>(state: &State, forecast: &State, stack: &str
         });
     removed.chain(changed).collect()
 }
+
+/// Returns the names of the secrets of `stack` that have other content in `forecast`.
+pub(super) fn changed_secrets(state: &State, forecast: &State, stack: &str) -> Vec<String> {
+    let restored = forecast.list_in_stack::<kind::Secret>(stack);
+    let changed = restored.filter(|file| {
+        let current = state.get_by_name::<kind::Secret>(&file.name);
+        is_current_in(file, stack) && current.is_some_and(|own| own.body != file.body)
+    });
+    changed.map(|file| file.name.clone()).collect()
+}

@@ -35,6 +35,8 @@ use crate::{
 /// A capture fails if a writer starts or stops meanwhile, which is rare.
 const CAPTURE_ATTEMPTS: u32 = 3;
 const CAPTURE_RETRY: Duration = Duration::from_secs(1);
+const DATA_ONLY: &str = "Keep the current services, variables and secrets. Migrations since the point do not run again until you deploy";
+
 /// A start is rejected if a record of one of its volumes has just changed.
 const START_ATTEMPTS: u32 = 10;
 
@@ -45,10 +47,10 @@ pub struct Request {
     /// The point may lack some of the project's volumes.
     pub allows_partial: bool,
     pub requester: Deployer,
-    pub is_dry_run: bool,
+    /// The project keeps its current objects.
+    pub is_data_only: bool,
 }
 
-#[derive(Debug, Clone)]
 pub struct Plan {
     /// Identifies the restore in its status. `None` if it has not started.
     pub restore: Option<Id<kind::ProjectRestore>>,
@@ -56,6 +58,11 @@ pub struct Plan {
     pub lines: Vec<String>,
     /// The services that the project has afterwards.
     pub services: Vec<Service>,
+    /// The services that the project had at the point.
+    pub saved: Vec<Service>,
+    /// The names of the secrets that get other content.
+    pub changed_secrets: Vec<String>,
+    loaded: Loaded,
 }
 
 /// Everything that a restore needs of its point.
@@ -63,6 +70,18 @@ struct Loaded {
     point: Point,
     project: SavedProject,
     backup: Option<State>,
+}
+
+impl Loaded {
+    fn start<'a>(&'a self, request: &'a Request) -> Start<'a> {
+        Start {
+            stack: &request.stack,
+            point: &self.point,
+            project: &self.project,
+            backup: self.backup.as_ref(),
+            requester: request.requester.clone(),
+        }
+    }
 }
 
 impl Control {
@@ -147,8 +166,8 @@ impl Control {
         (select::list(state, stack, saved.unwrap_or_default()), error)
     }
 
-    /// Starts a restore, or returns the one that is already restoring the selected point.
-    pub async fn restore_project(&self, request: &Request) -> Result<Plan, ControlError> {
+    /// Plans a restore, or returns the one that is already restoring the selected point.
+    pub async fn plan_restore(&self, request: &Request) -> Result<Plan, ControlError> {
         let (stack, state) = (request.stack.as_str(), self.state().await?);
         state.admit(FeatureLevel::CHANGES)?;
         if state.fork_of(stack).is_some() {
@@ -159,7 +178,12 @@ impl Control {
 
         let mut listed = self.select_point(&state, request).await?;
         let mut loaded = self.load_point(&state, stack, &listed).await?;
+        let saved = loaded.project.services.clone();
         let resumed = match listed.cause {
+            _ if request.is_data_only => {
+                loaded.project = current_objects(&state, stack, &loaded.point)?;
+                vec![DATA_ONLY.to_owned()]
+            }
             // An undo returns exactly what the restore has replaced.
             PointCause::Restore => Vec::new(),
             _ => stopped::resume(&state, &mut loaded.project),
@@ -175,18 +199,15 @@ impl Control {
             point: listed,
             lines: Vec::new(),
             services: loaded.project.services.clone(),
+            saved,
+            changed_secrets: Vec::new(),
+            loaded,
         };
         if plan.restore.is_some() {
             return Ok(plan);
         }
 
-        let start = Start {
-            stack,
-            point: &loaded.point,
-            project: &loaded.project,
-            backup: loaded.backup.as_ref(),
-            requester: request.requester.clone(),
-        };
+        let start = plan.loaded.start(request);
         let started = restore::start(&state, &start, clock::now(), &mut rand::rng())?;
         plan.point.is_complete = started.missing.is_empty();
         if !plan.point.is_complete && !request.allows_partial {
@@ -201,13 +222,20 @@ impl Control {
         plan.lines.extend(resumed);
         let installed = started.forecast.services_in_stack(stack);
         plan.services = installed.map(|own| Service::clone(own)).collect();
-        if request.is_dry_run {
-            return Ok(plan);
-        }
+        plan.changed_secrets = describe::changed_secrets(&state, &started.forecast, stack);
+        Ok(plan)
+    }
 
+    /// Starts the restore that `plan` describes. The caller has checked its hazards.
+    pub async fn start_restore(
+        &self,
+        request: &Request,
+        plan: &mut Plan,
+    ) -> Result<(), ControlError> {
+        let (stack, state) = (request.stack.as_str(), self.state().await?);
         if let (Some(id), Some(saved), Some((node, repository))) = (
             &plan.point.backup,
-            &loaded.backup,
+            &plan.loaded.backup,
             self.point_repository(&state, stack),
         ) {
             let images = backups::points::load_images(&self.hub, node, repository, id, saved);
@@ -216,8 +244,8 @@ impl Control {
                 .map_err(|error| unreadable(&plan.point, &error))?;
         }
         self.admit_to_stack(stack, false).await?;
-        plan.restore = Some(self.commit_start(&start).await?);
-        Ok(plan)
+        plan.restore = Some(self.commit_start(&plan.loaded.start(request)).await?);
+        Ok(())
     }
 
     async fn commit_start(
@@ -383,6 +411,21 @@ impl Control {
             backups::points::project_repository(&settings.target, &settings.key, stack);
         Some((self.hub.backups.node()?, repository))
     }
+}
+
+/// Returns the objects for a restore that replaces only the volumes of `point`.
+fn current_objects(
+    state: &State,
+    stack: &str,
+    point: &Point,
+) -> Result<SavedProject, ControlError> {
+    let current = project::save(state, stack, point.volumes.keys());
+    if current.services.is_empty() {
+        return Err(ControlError::precondition(format!(
+            "project {stack} has no services to keep: deploy it first, or restore the whole project"
+        )));
+    }
+    Ok(current)
 }
 
 fn unreadable(point: &Listed, error: &str) -> ControlError {

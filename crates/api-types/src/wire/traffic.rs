@@ -50,6 +50,8 @@ object! {
         /// The routed services that should have a running task, but have none.
         unavailable: Vec<String> = "Unavailable";
         routers: Vec<RouterResponses> = "Routers";
+        /// The responses that the routers have reported in the last minute, by service name.
+        last_minute: BTreeMap<String, ResponseCounts> = "LastMinute" omitempty;
     }
 
     RouterResponses {

@@ -3,7 +3,10 @@
 //! After a signal or a lost connection nothing is undone. The cluster finishes the updates that it
 //! has received, and lists the deployment as a problem until another one succeeds.
 
-use std::cell::{Cell, RefCell};
+use std::{
+    cell::{Cell, RefCell},
+    collections::BTreeSet,
+};
 
 use futures_util::future::LocalBoxFuture;
 use shoal_api_types::{
@@ -16,8 +19,15 @@ use shoal_api_types::{
 use shoal_types::unattended::Outcome;
 
 use super::{
-    checks::Checker, context::Context, error_rate, lease::Lease, migrations::Recorder,
-    retry::retry, rollout::Rollout, submit::Submitter, survey::snapshot,
+    checks::Checker,
+    context::Context,
+    error_rate::{self, regression},
+    lease::Lease,
+    migrations::Recorder,
+    retry::retry,
+    rollout::Rollout,
+    submit::Submitter,
+    survey::snapshot,
 };
 use crate::{
     error::{CliError, Result, is_transient},
@@ -175,6 +185,22 @@ impl Transaction<'_> {
             && !self.history.records.is_empty()
     }
 
+    /// Returns the services whose real requests are compared. A change of any other service can
+    /// break them too. A rollback is exempt, because it is the usual answer to failing requests.
+    fn compared(&self) -> BTreeSet<String> {
+        if !self.is_new() || self.restored.is_some() || self.on_loss == OnLoss::Keep {
+            return BTreeSet::new();
+        }
+
+        let compared = self.planned.iter().map(|old| &old.spec).filter(|old| {
+            let mut written = self.plan.steps.iter().filter_map(Step::write);
+            let new = written.find(|new| new.spec.name == old.name);
+            let new = new.map_or(*old, |new| &new.spec);
+            regression::applies_to(old, new, &self.intent.accept)
+        });
+        compared.map(|old| old.name.clone()).collect()
+    }
+
     async fn apply(
         &self,
         cx: &Context,
@@ -184,10 +210,11 @@ impl Transaction<'_> {
         // Request the pages even if the plan is empty, because CI takes exit status 0 as proof
         // that the site works.
         let checks_pages = self.is_new() || cx.caller.job().is_none();
-        let (before, stored, earlier) = tokio::try_join!(
+        let (before, stored, earlier, responses) = tokio::try_join!(
             snapshot(cx, self.stack),
             self.stored(cx),
-            Box::pin(checker.begin(checks_pages))
+            Box::pin(checker.begin(checks_pages)),
+            Box::pin(regression::Before::read(cx, self.stack, self.compared()))
         )?;
         check_unchanged(self.planned, &before.services)?;
 
@@ -216,6 +243,9 @@ impl Transaction<'_> {
                 || !self.history.losses.is_empty()
             {
                 Box::pin(self.verify(checker, report)).await?;
+            }
+            if let Some(responses) = responses {
+                Box::pin(responses.compare(cx, self.stack)).await?;
             }
             Box::pin(self.watch(cx, report)).await
         };

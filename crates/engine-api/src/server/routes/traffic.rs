@@ -45,7 +45,16 @@ pub(crate) async fn responses(
     if members.is_empty() {
         return Ok(Json(shown));
     }
+    let usage = manager.usage();
     for service in &members {
+        let recent = usage.last_minute(service.id);
+        let counts = wire::ResponseCounts {
+            requests: recent.requests,
+            errors: recent.errors,
+            abandoned: 0,
+        };
+        shown.last_minute.insert(service.spec.name.clone(), counts);
+
         let status = services::status(&state, service);
         if status.running_tasks == 0 && status.desired_tasks > 0 && !service.extensions.asleep {
             shown.unavailable.push(service.spec.name.clone());

@@ -1,12 +1,13 @@
 //! Watches the responses of a new version, and fails its deployment if too many are errors.
 
 pub(crate) mod observation;
+pub(crate) mod regression;
 
 use std::{collections::BTreeMap, time::Duration};
 
 use shoal_api_types::{
     convert::{AutoRollback, options},
-    wire::Service,
+    wire::{Service, StackResponses},
 };
 
 use self::observation::Observation;
@@ -44,6 +45,16 @@ pub(crate) fn rules(before: &[Service], plan: &Plan, names: &[String]) -> Rules 
     rules
 }
 
+/// Reads the counters once the replaced tasks have ended.
+async fn without_old_tasks(cx: &Context, stack: &Stack<'_>) -> Result<StackResponses> {
+    Wait::within(cx, DRAIN_TIMEOUT)
+        .until(async |is_late| {
+            let responses = cx.stack_responses(stack.0).await?;
+            Ok((is_late || !responses.has_old_tasks).then_some(responses))
+        })
+        .await
+}
+
 /// Prints and returns the findings, unless they fail the deployment.
 pub(crate) async fn run(cx: &Context, stack: &Stack<'_>, rules: Rules) -> Result<Vec<String>> {
     let monitor = rules
@@ -52,12 +63,7 @@ pub(crate) async fn run(cx: &Context, stack: &Stack<'_>, rules: Rules) -> Result
         .max()
         .unwrap_or_default();
 
-    let first = Wait::within(cx, DRAIN_TIMEOUT)
-        .until(async |is_late| {
-            let responses = cx.stack_responses(stack.0).await?;
-            Ok((is_late || !responses.has_old_tasks).then_some(responses))
-        })
-        .await?;
+    let first = without_old_tasks(cx, stack).await?;
 
     cx.line(format!(
         "Watching the error rate for {}s",

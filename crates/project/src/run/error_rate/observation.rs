@@ -128,7 +128,7 @@ impl Observation {
         (verified, doubts)
     }
 
-    fn sum(&self, service: &str) -> ResponseCounts {
+    pub(super) fn sum(&self, service: &str) -> ResponseCounts {
         self.sums.get(service).copied().unwrap_or_default()
     }
 }

@@ -1,5 +1,6 @@
 //! A project must be seen to do after a change what it did before.
 
+mod defaults;
 mod memory;
 mod operations;
 
@@ -132,13 +133,13 @@ fn a_broken_page_is_undone_or_stays_a_problem_until_its_repair() {
         ],
     );
 
-    let kept = deploy(host, &[BROKEN], "--yes");
-    assert!(
-        kept.status.success() && kept.stderr.contains(LOST_PAGE),
-        "{kept:?}"
-    );
+    // This release breaks only after its checks.
+    let rotated = [("first-key", "second-key")];
+    deploy(host, &rotated, "--yes").success("deploy");
+    host.shoal(&["exec", "shop_web", "sh", "-c", "echo 500 >/tmp/code"]);
+    await_check(host, "answers 500");
     await_status(host, LOST_PAGE);
-    refused(&deploy(host, &[BROKEN], "--safe"), LOST_PAGE);
+    refused(&deploy(host, &rotated, "--yes"), LOST_PAGE);
 
     // The return to the earlier key needs no consent.
     run(host, "deploy --rollback --safe --no-check");

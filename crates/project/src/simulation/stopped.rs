@@ -9,7 +9,12 @@ use crate::{
         options::Options,
         step::{Plan, Step},
     },
-    plan::{adjust::Adjustment, recipe, undo::undo},
+    plan::{
+        adjust::Adjustment,
+        hazards::{self, view::View},
+        recipe,
+        undo::undo,
+    },
 };
 
 fn plan(cluster: &Cluster, services: &str) -> Planned {
@@ -103,4 +108,18 @@ fn a_deployment_awaits_each_service_that_it_starts_and_its_undo_stops_them() {
             .iter()
             .all(|own| held::is_held(&own.spec))
     );
+}
+
+#[test]
+fn a_client_of_a_database_can_be_scaled_on_its_volume() {
+    for (rest, hazards) in [("depends_on: [db]", 0), ("", 1)] {
+        let cluster = deployed(&format!(
+            "db: {{image: a}}, worker: {{image: 'app:1', volumes: ['/srv/uploads:/uploads'], {rest}}}"
+        ));
+        let survey = cluster.survey("s");
+        let scaling = Adjustment::Scale(vec![("s_worker".to_owned(), 2)]);
+
+        let view = View::of(&survey, &scaling.plan(&survey).unwrap());
+        assert_eq!(hazards::find(&view).len(), hazards, "{rest}");
+    }
 }

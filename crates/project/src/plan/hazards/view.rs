@@ -21,7 +21,7 @@ use crate::{
         step::{Plan, Step},
         survey::Survey,
     },
-    plan::rehearsal::starts_tasks,
+    plan::{recipe, rehearsal::starts_tasks},
     translate::renames,
 };
 
@@ -71,7 +71,14 @@ impl<'a> View<'a> {
                 .as_ref()
                 .filter(|_| starts_tasks(new, &survey.existing.networks))
         });
+        // Without the files, the last deployment shows which services are clients.
+        let recorded = survey.history.recipe.iter().flat_map(|own| &own.services);
+        let clients = recorded.filter(|(_, entry)| {
+            let mut all = recipe::dependencies(entry).into_iter();
+            all.any(|on| on.condition != Condition::Completed)
+        });
         Self {
+            applications: clients.map(|(name, _)| name.clone()).collect(),
             ended: ended.map(|old| old.spec.name.clone()).collect(),
             all_services: &survey.all_services,
             variables: survey.stored(),

@@ -25,7 +25,7 @@ services:
       PGDATA: /data
       PATH: /usr/lib/postgresql/15/bin:/usr/sbin:/usr/bin:/sbin:/bin
     volumes: ['data:/data', './start.sh:/start.sh:ro']
-    ports: ['5432:5432']
+    ports: ['0.0.0.0:5432:5432']
     stop_signal: SIGINT
     restart: always
   web:

@@ -3,6 +3,7 @@
 mod backups;
 mod checks;
 mod daily_slow;
+mod defaults;
 mod deployments;
 mod elections;
 mod following;
@@ -111,7 +112,7 @@ impl Standalone {
 #[ignore = "needs SHOAL_RELEASES"]
 fn the_cli_keeps_every_command_and_flag_from_earlier_releases() {
     let current = grammar(&binary(), "");
-    for version in ["0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0"] {
+    for version in ["0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0"] {
         let programs = tempfile::tempdir().unwrap();
         let released = grammar(&release(version, programs.path()), "");
         assert!(released.contains(" service create --replicas"), "{version}");
@@ -170,6 +171,12 @@ fn upgrading_a_cluster_from_release_0_5_0_does_not_interrupt_services() {
     upgrade_under_load("0.5.0");
 }
 
+#[test]
+#[ignore = "needs SHOAL_RELEASES"]
+fn upgrading_a_cluster_from_release_0_6_0_does_not_interrupt_services() {
+    upgrade_under_load("0.6.0");
+}
+
 fn upgrade_under_load(version: &str) {
     let programs = tempfile::tempdir().unwrap();
     let released = release(version, programs.path());
@@ -179,7 +186,7 @@ fn upgrade_under_load(version: &str) {
         Ok(host)
     });
     // Each database takes several seconds to start, so only the newest release gets them.
-    let has_databases = version == "0.5.0";
+    let has_databases = version == "0.6.0";
     if has_databases {
         Ledger::import_image(cluster.hosts());
     }
@@ -261,7 +268,7 @@ fn upgrade_under_load(version: &str) {
 #[test]
 #[ignore = "needs SHOAL_RELEASES"]
 fn a_container_keeps_running_through_an_upgrade() {
-    for version in ["0.2.0", "0.3.0", "0.4.0", "0.5.0"] {
+    for version in ["0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0"] {
         let programs = tempfile::tempdir().unwrap();
         let mut host = Host::new().unwrap();
         host.set_binary(&release(version, programs.path()));

@@ -58,6 +58,27 @@ pub fn refused(output: &Output, message: &str) {
     assert!(output.stderr.contains(message), "{}", output.stderr);
 }
 
+/// Runs a command that must be refused, and then again with the `--accept` flags that it suggests.
+#[track_caller]
+pub fn accepting(host: &Host, line: &str) -> String {
+    shoal(
+        host,
+        &format!("{line} {}", suggested_flags(&try_shoal(host, line))),
+    )
+}
+
+/// Returns the `--accept` flags that the refusal `first` suggests.
+#[track_caller]
+pub fn suggested_flags(first: &Output) -> String {
+    refused(first, ", add: --accept ");
+    let flags = first
+        .stderr
+        .lines()
+        .find_map(|line| line.split_once(", add: --accept "));
+    let flags = flags.unwrap_or_default().1.replace('\'', "");
+    format!("--accept {flags}")
+}
+
 /// Loads the image `busybox:1`.
 #[track_caller]
 pub fn load_busybox(host: &Host) {

@@ -20,10 +20,9 @@ fn database(name: &str, mount: &str) -> String {
 }
 
 #[test]
-fn detached_data_is_reported_until_it_is_used_again_or_accepted() {
+fn data_is_detached_only_if_that_is_accepted_and_a_rollback_returns_to_it() {
     let project = Project::new(&database("db", "old:/data"));
     let host = &project.0;
-    let status = || try_shoal(host, "status").stdout;
     project.deploy("--safe");
     shoal(host, "exec app_db.1 touch /data/orders");
 
@@ -37,28 +36,14 @@ fn detached_data_is_reported_until_it_is_used_again_or_accepted() {
         "Nothing was changed",
     );
     contains_all(
-        &project.deploy("--yes"),
+        &project.deploy("--yes --accept detach:app_old"),
         &[":\n  Hazards:\n", "  Data:\n", "  Downtime:\n"],
-    );
-    wait_for("the problem", status, |text| text.contains("app_old"));
-    refused(
-        &project.try_deploy("--yes --carry-data"),
-        "already detached app_old",
     );
 
     // The new volume has no files, so leaving it is no hazard.
     project.deploy("--rollback --safe");
     assert_eq!(shoal(host, "exec app_db.1 ls /data"), "orders\n");
-    wait_for("the end of the problem", status, |text| {
-        !text.contains("app_old")
-    });
 
-    project.deploy("--yes");
-    wait_for("the problem", status, |text| text.contains("app_old"));
-    project.deploy("--accept detach:app_old");
-    wait_for("the end of the problem", status, |text| {
-        !text.contains("app_old")
-    });
     shoal(host, "project -p app rm --volumes --yes");
     assert_eq!(shoal(host, "config ls --quiet"), "");
 }
@@ -84,13 +69,13 @@ fn a_second_replica_is_a_hazard_once_an_anonymous_volume_has_data() {
 
     let other = database("other", "old:/other");
     project.write("compose.yaml", &other);
-    project.deploy("--yes --prune");
+    project.deploy_accepting("--yes --prune");
     project.write("compose.yaml", &doubled);
     refused(&project.try_deploy("--safe"), accept);
 
     // Replicas may be meant to have their own data.
     let hazard = "would not see its data in an anonymous volume at /data";
-    contains_all(&project.deploy("--yes"), &[hazard]);
+    contains_all(&project.deploy_accepting("--yes"), &[hazard]);
     for count in [3, 0, 2] {
         shoal(host, &format!("{scale} db={count}"));
     }

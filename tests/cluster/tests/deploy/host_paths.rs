@@ -247,7 +247,7 @@ fn a_replaced_directory_is_reported_after_its_task_has_ended_until_it_is_back() 
     project.0.start();
     let host = &project.0;
     shoal(host, "project -p app stop");
-    shoal(host, "project -p app start");
+    refused(&try_shoal(host, "project -p app start"), problem);
     refused(&try_shoal(host, check), problem);
     project.await_output("status", problem);
 
@@ -288,7 +288,7 @@ fn files_that_were_left_behind_are_reported_after_a_restore_and_a_rename() {
         "project -f {} rename new --yes",
         host.path("app/compose.yaml")
     );
-    shoal(host, &rename);
+    refused(&try_shoal(host, &rename), problem);
     refused(&try_shoal(host, "project -p new check"), problem);
 
     shoal(host, "project -p new check --accept lost:new_db:/data");
@@ -304,7 +304,8 @@ fn files_that_were_left_behind_are_reported_and_accepted_without_a_task() {
     let project = with_files_left_behind();
     let (host, problem) = (&project.0, "has left behind the files");
 
-    shoal(host, "project -p app scale db=0");
+    refused(&try_shoal(host, "project -p app scale db=0"), problem);
+    host.wait_running("app_db", 0);
     refused(&try_shoal(host, "project -p app check"), problem);
     project.await_output("status", problem);
 

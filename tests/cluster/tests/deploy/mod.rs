@@ -23,7 +23,7 @@ use std::{fs, process::Stdio};
 
 use cluster_tests::{
     Host, Output, binary,
-    line::{contains_all, load_busybox, refused, shoal, try_shoal},
+    line::{accepting, contains_all, load_busybox, refused, shoal, try_shoal},
     wait_for,
 };
 
@@ -77,6 +77,11 @@ impl Project {
     #[track_caller]
     fn deploy(&self, flags: &str) -> String {
         self.try_deploy(flags).success("shoal deploy")
+    }
+
+    #[track_caller]
+    fn deploy_accepting(&self, flags: &str) -> String {
+        accepting(&self.0, &self.line(flags))
     }
 
     fn versions(&self) -> Vec<String> {
@@ -139,7 +144,10 @@ fn a_rollback_restores_an_earlier_deployment() {
         &project.try_deploy("--rollback 9"),
         "there is no deployment 9",
     );
-    contains_all(&project.deploy("--rollback 1 --yes"), &["(deployment 4)"]);
+    contains_all(
+        &project.deploy_accepting("--rollback 1 --yes"),
+        &["(deployment 4)"],
+    );
     runs(1);
 }
 

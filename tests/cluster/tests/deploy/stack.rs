@@ -72,7 +72,10 @@ fn shoal_and_docker_print_the_same_stack_config() {
         let docker = done(&host, "docker", &line);
         let shoal = done(&host, "shoal", &line);
         assert!(docker.stdout.starts_with("version: \"3.13\"\nservices:\n"));
-        assert_eq!(shoal.stdout, docker.stdout, "{line}");
+        // Docker drops the host address of a port, which `shoal stack deploy` honours.
+        let lines = shoal.stdout.split_inclusive('\n');
+        let shared: String = lines.filter(|line| !line.contains(" host_ip: ")).collect();
+        assert_eq!(shared, docker.stdout, "{line}");
     }
 }
 

@@ -73,7 +73,7 @@ fn daily_commands_reach_only_the_selected_environment() {
     contains_all(&deploy("--env staging --plan").stdout, &["No changes"]);
     assert_eq!(staging("exec web cat /data/log"), "migrated\n");
 
-    staging("scale web=2");
+    staging("scale web=2 --accept writers:shop-staging_data");
     assert_eq!(staging("exec --index 2 web hostname"), "web2\n");
     let plan = deploy("--env staging --plan").success("plan");
     contains_all(&plan, &["deploy.replicas: 2 -> 1"]);

@@ -28,7 +28,7 @@ fn a_failed_lookup_neither_drops_the_digest_nor_passes_for_an_update() {
         "--accept image:shop_web",
     );
 
-    shoal(host, &deploy);
+    shoal(host, &format!("{deploy} --accept image:shop_web"));
     assert!(
         shoal(
             host,

@@ -295,6 +295,9 @@ fn a_token_skips_the_rehearsed_rollback_to_a_version_that_it_may_not_deploy() {
     fs::write(&path, "private").unwrap();
     shoal(host, &version(&format!("'{path}:/private'")));
 
-    let output = job.ok(host, &(version("") + " --rehearse=only"));
+    let output = job.ok(
+        host,
+        &format!("{} --rehearse=only --accept detach:{path}", version("")),
+    );
     contains_all(&output, &["Rollback on the copy: not tried"]);
 }

@@ -56,7 +56,10 @@ fn the_history_has_commits_failures_rollbacks_and_migration_output() {
     write("3");
     git(&["commit", "-am", "Fix the migration"]);
     shoal(&host, &deploy);
-    shoal(&host, &format!("{deploy} --rollback"));
+    shoal(
+        &host,
+        &format!("{deploy} --rollback --accept secret:DB_PASSWORD"),
+    );
 
     let text = shoal(&host, "project -p app history --format json");
     assert!(!text.contains("hunter"), "{text}");

@@ -25,14 +25,14 @@ services:
       - -c
       - |
         mkdir -p /www/cgi-bin && cd /www
-        printf '#!/bin/sh\nprintf "Status: %s X\\r\\n\\r\\nshop"' $$STATUS >cgi-bin/index.cgi
+        printf '#!/bin/sh\ntest -n "$$QUERY_STRING" && code=%s\nprintf "Status: $${code:-200} X\\r\\n\\r\\nshop"' $$STATUS >cgi-bin/index.cgi
         chmod +x cgi-bin/index.cgi && exec httpd -f
     stop_grace_period: 0s
     deploy: {update_config: {monitor: 100ms}, rollback_config: {monitor: 100ms}}
     x-routes: ["http://shop.localhost:80,share=blog"]
 "#;
 
-/// Writes a project that answers with `status`, and returns the command that deploys it.
+/// Writes a project that answers requests with a query with `status`, and returns the command that deploys it.
 pub(super) fn project(host: &Host, status: u16, rest: &str) -> String {
     let file = host.path("compose.yaml");
     fs::write(&file, COMPOSE.replace("CODE", &status.to_string()) + rest).unwrap();
@@ -160,7 +160,7 @@ fn a_failing_release_is_rolled_back_or_reported() {
     assert_eq!(code, Some(1));
     wait_for(
         "the old version",
-        || get(host, "/"),
+        || get(host, "/?cart"),
         |page| page.contains(" 200 "),
     );
     contains_all(
@@ -169,7 +169,8 @@ fn a_failing_release_is_rolled_back_or_reported() {
     );
 
     let unverified = try_shoal(host, &project(host, 500, "x-auto-rollback: {monitor: 1s}"));
-    refused(&unverified, "is not verified: no requests");
+    contains_all(&unverified.stderr, &["is not verified: no requests"]);
+    unverified.success("deploy");
     get(host, "/?[1-20]");
     let status = || try_shoal(host, "status --stack shop").stdout;
     let rollback = "deploy --rollback 1 --project-name shop";

@@ -4,7 +4,7 @@ use std::fs;
 
 use cluster_tests::{
     Cluster, Output, busybox_tar,
-    line::{contains_all, refused, shoal, try_shoal},
+    line::{contains_all, refused, shoal, suggested_flags, try_shoal},
     wait_for,
 };
 
@@ -42,6 +42,9 @@ services:
     command: [sh, -c, 'printf x >>/data/setups']
     volumes: ['uploads:/data']
 ";
+
+/// Each release rotates the key, and these tests restore it on purpose.
+const EARLIER_SECRETS: &str = "--accept secret:key --accept secret:COLOR";
 
 /// A project with its uploads on the first node, and its database on the last.
 pub(super) struct Shop {
@@ -100,7 +103,7 @@ impl Shop {
 
     #[track_caller]
     pub(super) fn restore(&self, flags: &str) -> String {
-        self.run(&format!("project -p app restore {flags}"))
+        self.run(&format!("project -p app restore {flags} {EARLIER_SECRETS}"))
     }
 
     #[track_caller]
@@ -192,7 +195,7 @@ pub(super) fn return_to_a_backup(cluster: Cluster) {
     shop.order("two");
     let second = shop.view();
     refused(
-        &shop.attempt("project -p app restore"),
+        &shop.attempt(&format!("project -p app restore {EARLIER_SECRETS}")),
         "Nothing was restored",
     );
     refused(
@@ -247,7 +250,7 @@ pub(super) fn roll_back_with_data(cluster: Cluster) {
 
     contains_all(&shop.release(2), &["Created restore point before-deploy-"]);
     shop.order("two");
-    shop.try_deploy("--rollback --with-data")
+    shop.try_deploy(&format!("--rollback --with-data {EARLIER_SECRETS}"))
         .success("the rollback");
 
     assert_eq!(shop.view(), first);
@@ -281,8 +284,10 @@ fn a_project_never_runs_partly_restored_unless_the_user_asks_for_it() {
 
     // The node refuses to replace a volume that a container uses.
     shop.run("run --detach --name shell --network none --volume app_rows:/data busybox sleep 9999");
+    let partial = "--rollback --with-data --partial";
+    let flags = suggested_flags(&shop.try_deploy(partial));
     refused(
-        &shop.try_deploy("--rollback --with-data --partial"),
+        &shop.try_deploy(&format!("{partial} {flags}")),
         "stays stopped",
     );
     wait_for(

@@ -41,9 +41,11 @@ fn start(shop: &Shop, point: &str, phase: &str) {
         _ => {}
     }
 
-    shop.cluster
-        .host(shop.via)
-        .api("POST", ROUTE, Some(&json!({"Point": point})));
+    shop.cluster.host(shop.via).api(
+        "POST",
+        ROUTE,
+        Some(&json!({"Point": point, "Accept": ["secret:key"]})),
+    );
     wait_phase(shop, Some(phase));
 }
 

@@ -2,11 +2,11 @@
 # Installs what the tests need, and runs them. Needs root, Debian and rustup.
 #   tests/run.sh             the default tier: the unit tests, and an end-to-end test of each main feature
 #   tests/run.sh --ci        every test that CI runs; also needs cargo-nextest and micromamba
-#   tests/run.sh --rest      the tests of --ci that the default tier leaves out
+#   tests/run.sh --rest      the other end-to-end tests, except the slow ones
 #   tests/run.sh --slow      only the slow tests; append a name to select some
 #   tests/run.sh --full      all tiers, virtual machines and release builds, as .ci/run --full
 #   tests/run.sh --prepare   only installs what --ci needs; with the word docker, also dockerd
-#   tests/run.sh NAME        the tests of --ci whose names contain NAME
+#   tests/run.sh NAME        the tests of --ci and --rest whose names contain NAME
 set -euo pipefail
 cd "$(dirname "$0")/.."
 . deploy/build.sh

@@ -20,9 +20,10 @@ use anyhow::{Context, bail};
 const USAGE: &str = "\
 cargo xtask check          formatting, lints, crate arrows, licences and sources; writes nothing
                            --without-lints: for builds whose compiler is clippy's, as in .ci/run
-cargo xtask test [ARGS]    runs the tests of CI (needs root and cargo-nextest); ARGS go to the runner
+cargo xtask test [ARGS]    runs all but the slow tests (needs root and cargo-nextest); ARGS go to the runner
                            --unit: only the unit tests that need no root
-                           --default: only the tier of tests/run.sh; --rest: all but that tier
+                           --default: only the tier of tests/run.sh
+                           --ci: only CI's tier; --rest: only the others
                            --full: also the slow tier; --slow: only that tier
                            --stress N: repeats the tests N times beside CPU load
 cargo xtask phases [ARGS]  runs the phases of the full tier; call it as .ci/run --full
@@ -57,6 +58,7 @@ fn main() -> anyhow::Result<ExitCode> {
 fn check(lints: bool) -> anyhow::Result<()> {
     cargo(&["fmt", "--all", "--check"])?;
     phases::coverage::check()?;
+    tiers::check()?;
     arrows::check()?;
     cycles::check()?;
     client::check()?;

@@ -12,6 +12,13 @@ use crate::{
 };
 
 const DEFAULT_TIER: &str = include_str!("../../tests/default-tier.txt");
+const CI_TIER: &str = include_str!("../../tests/ci-tier.txt");
+
+/// The most end-to-end tests in CI. Two cores run four at once, so this takes about 15 minutes on a slow machine.
+const MAX_END_TO_END: usize = 200;
+
+/// These take minutes without optimisation, so the phase `simulations` has its own build.
+const SIMULATIONS: &str = "package(simulation)";
 
 /// The fuzz library includes files of other crates, whose tests compile only in those crates.
 const PACKAGES: &[&str] = &["--locked", "--workspace", "--exclude", "shoal-fuzz"];
@@ -21,17 +28,19 @@ const LISTED_TARGETS: &[&str] = &["--test", "cluster", "--test", "seeds"];
 
 const LEFT_OUT: &str = "\
 Left out of the default tier:
-  tests/run.sh --rest   the other end-to-end tests, the long simulations, upgrades and the comparisons with Docker
-  tests/run.sh --full   all of those, and the slow tests, virtual machines and release builds";
+  tests/run.sh --ci     also the crates' integration tests, and an end-to-end test of each further promise
+  tests/run.sh --rest   the other end-to-end tests
+  tests/run.sh --full   all of those, and the slow tests, simulations, virtual machines and release builds";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Tier {
     Unit,
     Default,
-    /// [`Tier::Ci`] without [`Tier::Default`].
-    Rest,
     Ci,
-    /// [`Tier::Full`] without [`Tier::Ci`].
+    /// The end-to-end tests that are neither in [`Tier::Ci`] nor slow.
+    Rest,
+    /// [`Tier::Ci`] and [`Tier::Rest`].
+    Ordinary,
     Slow,
     Full,
 }
@@ -69,7 +78,7 @@ impl<'a> Options<'a> {
             tiers.len() <= 1,
             "pass only one of --unit, --default, --rest, --ci, --slow and --full"
         );
-        let tier = tiers.pop().unwrap_or(Tier::Ci);
+        let tier = tiers.pop().unwrap_or(Tier::Ordinary);
         ensure!(
             rounds.is_none() || !matches!(tier, Tier::Unit | Tier::Default),
             "--stress does not work with --unit or --default: select tests by name"
@@ -113,13 +122,15 @@ pub(crate) fn run(words: &[String]) -> Result<()> {
         has("cargo-nextest"),
         "this tier needs cargo-nextest: run cargo install --locked cargo-nextest"
     );
-    let rest = format!("--filterset=not ({})", default_filter());
-    let slow = format!("--filterset=test({})", skips::SLOW);
-    match tier {
-        Tier::Rest => args.insert(0, &rest),
-        Tier::Slow => args.insert(0, &slow),
-        _ => {}
-    }
+    let is_whole_ci = tier == Tier::Ci && args.is_empty();
+    let filter = match tier {
+        Tier::Ci => ci_filter(),
+        Tier::Rest => format!("not ({SIMULATIONS} | {})", ci_filter()),
+        Tier::Slow => format!("test({}) - {SIMULATIONS}", skips::SLOW),
+        _ => format!("not {SIMULATIONS} | {}", ci_filter()),
+    };
+    let filter = format!("--filterset={filter}");
+    args.insert(0, &filter);
     let command = || {
         let mut command = nextest(&[&["--workspace", "--locked"], &args[..]].concat(), &skips);
         command.envs(releases.iter().map(|path| ("SHOAL_RELEASES", path)));
@@ -137,6 +148,31 @@ pub(crate) fn run(words: &[String]) -> Result<()> {
         println!("skipped {}: {}", skip.pattern, skip.reason);
     }
     ensure!(!report.has_failed, "some tests failed");
+    if is_whole_ci {
+        check_listed_ran(&report, &skips, &[DEFAULT_TIER, CI_TIER])?;
+    }
+    Ok(())
+}
+
+/// Keeps CI within its time. A test that no list names is in the tier `--rest`.
+pub(crate) fn check() -> Result<()> {
+    let all = listed(DEFAULT_TIER).chain(listed(CI_TIER));
+    let count = all.filter(|name| name.contains("::")).count();
+    ensure!(
+        count <= MAX_END_TO_END,
+        "CI has {count} end-to-end tests, but the limit is {MAX_END_TO_END}: remove some from tests/ci-tier.txt"
+    );
+    Ok(())
+}
+
+/// Fails if a list names a test that was renamed or removed.
+fn check_listed_ran(report: &Report, skips: &[Skip], lists: &[&'static str]) -> Result<()> {
+    let names = lists.iter().flat_map(|list| runnable(list, skips));
+    let missing: Vec<_> = names.filter(|name| !report.output.contains(name)).collect();
+    ensure!(
+        missing.is_empty(),
+        "tests/*-tier.txt lists tests that did not run: {missing:?}"
+    );
     Ok(())
 }
 
@@ -151,20 +187,13 @@ fn run_default(skips: &[Skip]) -> Result<()> {
     }
 
     for skip in skips {
-        if listed().any(|name| name.contains(skip.pattern)) {
+        if listed(DEFAULT_TIER).any(|name| name.contains(skip.pattern)) {
             println!("skipped {}: {}", skip.pattern, skip.reason);
         }
     }
     println!("{LEFT_OUT}");
     ensure!(!report.has_failed, "some tests failed");
-    let missing: Vec<_> = runnable(skips)
-        .filter(|name| !report.output.contains(name))
-        .collect();
-    ensure!(
-        missing.is_empty(),
-        "tests/default-tier.txt lists tests that did not run: {missing:?}"
-    );
-    Ok(())
+    check_listed_ran(&report, skips, &[DEFAULT_TIER])
 }
 
 fn run_unoptimised(skips: &[Skip], report: &mut Report) -> Result<()> {
@@ -195,12 +224,12 @@ fn run_unoptimised(skips: &[Skip], report: &mut Report) -> Result<()> {
 
     println!(
         "=== 3 of 3: {} end-to-end tests and simulations",
-        runnable(skips).count()
+        runnable(DEFAULT_TIER, skips).count()
     );
     let mut others = test(LISTED_TARGETS);
     others
         .args(["--", "--exact", &threads])
-        .args(runnable(skips));
+        .args(runnable(DEFAULT_TIER, skips));
     report.run(others)
 }
 
@@ -225,15 +254,14 @@ pub(crate) fn cpus() -> usize {
     std::thread::available_parallelism().map_or(1, usize::from)
 }
 
-/// Returns the tests that the default tier runs in addition to the unit tests.
-fn listed() -> impl Iterator<Item = &'static str> {
-    DEFAULT_TIER
-        .lines()
+/// Returns the names in the list of a tier.
+fn listed(list: &'static str) -> impl Iterator<Item = &'static str> {
+    list.lines()
         .filter(|line| line.starts_with(char::is_alphabetic))
 }
 
-fn runnable(skips: &[Skip]) -> impl Iterator<Item = &'static str> {
-    listed().filter(|name| !skips.iter().any(|skip| name.contains(skip.pattern)))
+fn runnable(list: &'static str, skips: &[Skip]) -> impl Iterator<Item = &'static str> {
+    listed(list).filter(|name| !skips.iter().any(|skip| name.contains(skip.pattern)))
 }
 
 /// Returns parts of the names of the unit tests that the default tier leaves out.
@@ -248,7 +276,15 @@ fn default_filter() -> String {
     let mut filter = "((kind(lib) | kind(bin))".to_owned();
     filter.extend(excluded().map(|part| format!(" - test({part})")));
     filter.push(')');
-    filter.extend(listed().map(|name| format!(" | test(={name})")));
+    filter.extend(listed(DEFAULT_TIER).map(|name| format!(" | test(={name})")));
+    filter
+}
+
+/// Returns CI's tier as a filter of nextest.
+fn ci_filter() -> String {
+    let mut filter = format!("not (package(cluster-tests) | {SIMULATIONS})");
+    let names = listed(DEFAULT_TIER).chain(listed(CI_TIER));
+    filter.extend(names.map(|name| format!(" | test(={name})")));
     filter
 }
 

@@ -33,8 +33,9 @@ fn missing(commands: &[&str], host: &str) -> Vec<String> {
         }
     };
 
-    // CI runs every test that it does not skip, so each skipped pattern needs another phase.
+    // Each pattern that the tiers skip needs another phase.
     require(".ci/run", "");
+    require("cargo test --release", "simulation");
     let [ci, everything] = [false, true].map(|all| {
         skips::skips(Conditions {
             full: all,
@@ -50,10 +51,14 @@ fn missing(commands: &[&str], host: &str) -> Vec<String> {
         require("tests/vm.sh --tests", skip.pattern);
     }
 
-    let slow = "tests/run.sh --slow --partition ";
-    let count = arguments(slow).len().max(1);
-    for part in 1..=count {
-        require(slow, &format!("hash:{part}/{count}"));
+    for tier in [
+        "tests/run.sh --rest --partition ",
+        "tests/run.sh --slow --partition ",
+    ] {
+        let count = arguments(tier).len().max(1);
+        for part in 1..=count {
+            require(tier, &format!("hash:{part}/{count}"));
+        }
     }
 
     for word in host_parts(host).chain(["--home", "--node-reboot"]) {

@@ -48,6 +48,12 @@ pub(super) const PHASES: &[Phase] = &[
         "MALLOC_CONF=thp:always cargo test --workspace --locked --no-run --quiet",
     ),
     slow("ci", ".ci/run"),
+    slow("rest-1", "tests/run.sh --rest --partition hash:1/2"),
+    slow("rest-2", "tests/run.sh --rest --partition hash:2/2"),
+    alone(
+        "simulations",
+        "cargo test --release --locked --package simulation -- --include-ignored",
+    ),
     slow("slow-1", "tests/run.sh --slow --partition hash:1/4"),
     slow("slow-2", "tests/run.sh --slow --partition hash:2/4"),
     slow("slow-3", "tests/run.sh --slow --partition hash:3/4"),

@@ -23,8 +23,14 @@ const MAX_LOGINS: usize = 32;
 
 type Changes = Result<Vec<Change>, ControlError>;
 
-/// Returns a person's access. An entry for the address takes precedence over the groups.
-pub fn grant_of(team: &Team, address: &str, person: &Person) -> Option<Grant> {
+/// Returns a person's access. An entry for an address takes precedence over the groups, under every
+/// address of the account that has signed in with it. `known` are the people who have signed in.
+fn grant_of<'a>(
+    team: &Team,
+    known: impl IntoIterator<Item = (&'a Token, &'a Person)>,
+    address: &str,
+    person: &Person,
+) -> Option<Grant> {
     if let Some(member) = team.members.get(address) {
         return Some(member.grant.clone());
     }
@@ -35,11 +41,21 @@ pub fn grant_of(team: &Team, address: &str, person: &Person) -> Option<Grant> {
         return None;
     }
 
+    // Only a group admits another address, because losing the old one is how people leave a company.
     let groups = person
         .groups
         .iter()
         .filter_map(|group| team.members.get(&format!("{GROUP}{group}")));
-    groups.map(|member| member.grant.clone()).reduce(merge)
+    let of_groups = groups.map(|member| member.grant.clone()).reduce(merge)?;
+
+    let entries = known
+        .into_iter()
+        .filter(|(_, other)| is_same(&other.subject))
+        .filter_map(|(token, _)| team.members.get(&token.name));
+    match entries.min_by_key(|member| member.grant.role) {
+        Some(member) => Some(member.grant.clone()),
+        None => (!team.readded.contains(&person.subject)).then_some(of_groups),
+    }
 }
 
 /// Combines two grants, without permitting anything that neither of them permits.
@@ -83,7 +99,7 @@ pub fn is_current(state: &State, token: &Token) -> bool {
     token.extensions.person.as_ref().is_none_or(|person| {
         state
             .team()
-            .and_then(|team| grant_of(team, &token.name, person))
+            .and_then(|team| grant_of(team, people(state), &token.name, person))
             .as_ref()
             == Some(&token.body.grant)
     })
@@ -100,7 +116,7 @@ pub fn people(state: &State) -> impl Iterator<Item = (&Token, &Person)> {
 pub fn affected<'a>(state: &'a State, new: &Team) -> Vec<&'a Token> {
     let differs = |(token, person): &(&Token, &Person)| {
         is_current(state, token)
-            && grant_of(new, &token.name, person).as_ref() != Some(&token.body.grant)
+            && grant_of(new, people(state), &token.name, person).as_ref() != Some(&token.body.grant)
     };
     people(state)
         .filter(differs)
@@ -130,6 +146,7 @@ pub(crate) fn update(
     let has_other_provider = registration(old) != registration(new);
     if has_other_provider {
         new.removed.values_mut().for_each(String::clear);
+        new.readded.clear();
     }
 
     let host = |team: &Team| team.page.as_ref().map(|page| page.host.clone());
@@ -141,7 +158,7 @@ pub(crate) fn update(
                 changes.push(Change::remove_named(Kind::Token, token.id.erase()));
                 continue;
             }
-            let grant = grant_of(new, &token.name, person);
+            let grant = grant_of(new, people(state), &token.name, person);
             if has_other_provider {
                 person.subject.clear();
             }
@@ -209,7 +226,8 @@ pub fn add(
         _ => {}
     }
 
-    team.removed.remove(name);
+    let subject = team.removed.remove(name);
+    team.readded.extend(subject.filter(|own| !own.is_empty()));
     team.members.insert(name.to_owned(), member.clone());
     Ok(())
 }
@@ -261,7 +279,7 @@ pub(crate) fn sign_in(
     person
         .groups
         .retain(|group| team.members.contains_key(&format!("{GROUP}{group}")));
-    let Some(grant) = grant_of(team, address, &person) else {
+    let Some(grant) = grant_of(team, people(state), address, &person) else {
         let change = stored.zip(known).and_then(|(stored, known)| {
             let mut token = Token::clone(stored);
             token.extensions.logins.clear();
@@ -394,7 +412,7 @@ mod tests {
                 groups: ["ops".into()].into(),
                 was_admin: false,
             };
-            grant_of(team, address, &person).map(|grant| grant.role)
+            grant_of(team, [], address, &person).map(|grant| grant.role)
         };
 
         assert_eq!(role(&team, "a@x.test", "2"), None);
@@ -403,6 +421,46 @@ mod tests {
 
         add(&mut team, "a@x.test", &member(AccessRole::Read), false).unwrap();
         assert_eq!(role(&team, "a@x.test", "1"), Some(AccessRole::Read));
+        assert_eq!(role(&team, "new@x.test", "1"), None);
         assert!(add(&mut team, "a@x.test", &member(AccessRole::Admin), false).is_err());
+    }
+
+    #[test]
+    fn an_entry_limits_its_account_under_every_address() {
+        let member = |role| Member {
+            grant: Grant::of(role),
+            creator: Creator::default(),
+        };
+        let person = |subject: &str, group: &str| Person {
+            subject: subject.into(),
+            groups: [group.into()].into(),
+            was_admin: false,
+        };
+        let mut team = Team::default();
+        add(&mut team, "group:ops", &member(AccessRole::Admin), false).unwrap();
+        add(&mut team, "a@x.test", &member(AccessRole::Read), false).unwrap();
+        let body = TokenState {
+            digest: [0; 32],
+            grant: Grant::of(AccessRole::Read),
+            expires_at: None,
+        };
+        let token = Token::new(Id::from_random([1; 17]), "a@x.test", body);
+        let tied = person("1", "ops");
+        let role = |team: &Team, subject, group| {
+            grant_of(
+                team,
+                [(&token, &tied)],
+                "new@x.test",
+                &person(subject, group),
+            )
+            .map(|grant| grant.role)
+        };
+
+        assert_eq!(role(&team, "1", "ops"), Some(AccessRole::Read));
+        assert_eq!(role(&team, "1", "other"), None);
+        assert_eq!(role(&team, "2", "ops"), Some(AccessRole::Admin));
+
+        team.readded.insert("1".into());
+        assert_eq!(role(&team, "1", "ops"), Some(AccessRole::Read));
     }
 }

@@ -27,6 +27,9 @@ pub struct Team {
     pub members: BTreeMap<String, Member>,
     /// The addresses that no group admits, each with its [`Person::subject`] if that is known.
     pub removed: BTreeMap<String, String>,
+    /// The subjects of removed accounts whose address was added again. No group admits them either.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub readded: BTreeSet<String>,
 }
 
 /// An OpenID Connect provider, and the cluster's registration with it.

@@ -10,7 +10,7 @@ use shoal_api_types::{
 };
 use shoal_project::{error, platform::local_user, text::human};
 use shoal_types::{
-    object::{Grant, team::is_address},
+    object::{Grant, TokenState, team::is_address},
     spec::stack_of,
 };
 
@@ -60,8 +60,8 @@ pub(crate) struct Limits {
     /// Exception to the restrictions of the deploy role, such as exec, network=NAME or port=8080
     #[arg(long, value_name = "list")]
     allow: Vec<String>,
-    /// Lifetime, such as 12h or 90d (default: the token does not expire)
-    #[arg(long, value_name = "duration", value_parser = lifetime)]
+    /// Lifetime, such as 12h or 90d, or "never" (default: 90d for the role admin, otherwise never)
+    #[arg(long, value_name = "duration", value_parser = token_lifetime)]
     expires: Option<i64>,
     /// Limit the token to these stacks, or to patterns such as 'pr-*'
     #[arg(long, alias = "project", value_name = "list", value_delimiter = ',', value_parser = stack)]
@@ -76,6 +76,14 @@ pub(crate) fn lifetime(text: &str) -> std::result::Result<i64, BadValue> {
     let nanos = text.parse::<GoDuration>().ok().map(i64::from);
     let nanos = nanos.filter(|nanos| *nanos > 0);
     nanos.ok_or_else(|| BadValue::new("expected a positive duration, such as 12h or 90d"))
+}
+
+fn token_lifetime(text: &str) -> std::result::Result<i64, BadValue> {
+    if text == "never" {
+        return Ok(wire::TokenSpec::NEVER);
+    }
+    lifetime(text)
+        .map_err(|_| BadValue::new("expected a positive duration, such as 12h or 90d, or never"))
 }
 
 /// Rejects an empty name, which an unset shell variable produces, and which the API reads as all stacks.
@@ -107,7 +115,14 @@ pub(crate) async fn run(session: &Session, command: TokenCommand) -> Result {
     match command {
         TokenCommand::Ca => output::write(api.api_authority().await.map_err(explain)?.certificate),
         TokenCommand::Create(args) => {
+            let expires_unasked = args.role == "admin" && args.limits.expires.is_none();
             output::line(create(api, args.name, args.role, args.limits).await?)?;
+            if expires_unasked {
+                output::note(format!(
+                    "This token expires in {} days. To choose its lifetime, pass --expires DURATION or --expires never",
+                    TokenState::ADMIN_LIFETIME.as_secs() / 86_400
+                ));
+            }
             if output::is_terminal() {
                 output::note(
                     "\nStore this token now: it cannot be shown again. After \"shoal ci enable --no-token\", or with --api-addr, use it like this:\n  \
@@ -262,7 +277,7 @@ fn row(token: &wire::Token, now: Timestamp) -> Row {
 pub(crate) fn warn_of_expiry(caller: &shoal_api_types::wire::Identity) {
     static WARNED: std::sync::Once = std::sync::Once::new();
 
-    let notice = jiff::Timestamp::now() + shoal_types::object::TokenState::EXPIRY_NOTICE;
+    let notice = jiff::Timestamp::now() + TokenState::EXPIRY_NOTICE;
     if let Some(end) = caller.expires_at
         && !is_address(&caller.name)
         && end.to_jiff().is_some_and(|end| end <= notice)

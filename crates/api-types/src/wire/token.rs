@@ -21,7 +21,8 @@ object! {
         allow: Vec<String> = "Allow" omitempty;
         /// The name of the user who creates the token. It is not verified.
         user: String = "User" omitempty;
-        /// The token's lifetime in nanoseconds. With 0, it does not expire.
+        /// The token's lifetime in nanoseconds. With -1, it does not expire. The default is 90 days
+        /// for the role `admin`, and no expiry for the others.
         expires_in: i64 = "ExpiresIn" omitempty;
         /// The default and the longest lifetime of a pattern's stacks, in nanoseconds.
         stack_lifetime: i64 = "StackLifetime" omitempty;
@@ -62,6 +63,11 @@ object! {
         can_exec: bool = "CanExec";
         expires_at: Option<Time> = "ExpiresAt" omitempty;
     }
+}
+
+impl TokenSpec {
+    /// The value of `ExpiresIn` for a token that does not expire.
+    pub const NEVER: i64 = -1;
 }
 
 /// The only response that has the text of a token.

@@ -207,6 +207,8 @@ pub struct TokenState {
 }
 
 impl TokenState {
+    /// The lifetime of an administrator's token whose creator names none.
+    pub const ADMIN_LIFETIME: std::time::Duration = std::time::Duration::from_hours(90 * 24);
     /// How long before its expiry the users of a token are told.
     pub const EXPIRY_NOTICE: std::time::Duration = std::time::Duration::from_hours(14 * 24);
 

@@ -312,6 +312,22 @@ fn every_api_endpoint_checks_the_role_of_the_token() {
 }
 
 #[test]
+fn the_token_of_an_administrator_expires_unless_told_otherwise() {
+    let host = cluster_tests::Host::local();
+    let created = try_shoal(&host, "token create a --role admin");
+    contains_all(&created.stderr, &["expires in 90 days"]);
+    let spec = serde_json::json!({"Name": "b", "Role": "admin"});
+    host.api("POST", "/swarm/tokens/create", Some(&spec));
+    shoal(&host, "token create c --role admin --expires never");
+    shoal(&host, "token create d --role read");
+
+    assert_eq!(
+        shoal(&host, "token ls --format {{.Name}}={{.Expires}}"),
+        "a=in 3 months\nb=in 3 months\nc=never\nd=never\n"
+    );
+}
+
+#[test]
 fn a_token_reads_only_the_data_that_its_role_and_stack_permit() {
     let cluster = cluster(2, 1);
     let manager = cluster.host(0);

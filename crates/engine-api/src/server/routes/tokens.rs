@@ -137,19 +137,30 @@ pub(super) fn parse_grant(role: &str, stacks: &str, allow: &[String]) -> ApiResu
     Ok(Grant { role, stack, allow })
 }
 
+/// Returns `None` for a token that does not expire.
+fn lifetime(role: AccessRole, expires_in: i64) -> Result<Option<Duration>, SpecError> {
+    match expires_in {
+        wire::TokenSpec::NEVER => Ok(None),
+        0 => Ok((role == AccessRole::Admin).then_some(TokenState::ADMIN_LIFETIME)),
+        1.. => Ok(Some(Duration::from_nanos(expires_in.unsigned_abs()))),
+        _ => Err(SpecError::invalid(
+            "ExpiresIn",
+            "the lifetime cannot be negative, except -1 for no expiry".to_owned(),
+        )),
+    }
+}
+
 /// Converts a request. The digest is not set.
 fn new_token(spec: wire::TokenSpec) -> ApiResult<Token> {
     let grant = parse_grant(&spec.role, &spec.stack, &spec.allow)?;
     let is_for_previews = grant.role == AccessRole::Deploy
         && grant.pattern().is_some()
         && grant.stacks().all(|own| own.ends_with('*'));
-    let lifetime = u64::try_from(spec.expires_in).map_err(|_| {
-        SpecError::invalid("ExpiresIn", "the lifetime cannot be negative".to_owned())
-    })?;
+    let lifetime = lifetime(grant.role, spec.expires_in)?;
     let body = TokenState {
         digest: [0; 32],
         grant,
-        expires_at: (lifetime > 0).then(|| now().after(Duration::from_nanos(lifetime))),
+        expires_at: lifetime.map(|lifetime| now().after(lifetime)),
     };
     let mut token = Token::new(Id::from_random(rand::random()), spec.name, body);
 

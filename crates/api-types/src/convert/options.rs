@@ -35,6 +35,8 @@ pub const RESTART: &str = ServiceSpec::RESTART_LABEL;
 pub const GROUP_NODE: &str = "shoal.group.node";
 /// The services of the same stack that run on the same node, separated by commas.
 pub const GROUP_WITH: &str = "shoal.group.with";
+/// The prefixes of the labels whose values all roles see, separated by commas.
+pub const PUBLIC_LABELS: &str = "shoal.public-labels";
 /// The most services that [`GROUP_WITH`] may name.
 const MAX_GROUP_WITH: usize = 1000;
 
@@ -63,6 +65,7 @@ const KNOWN: &[&str] = &[
     COMPOSE,
     GROUP_NODE,
     GROUP_WITH,
+    PUBLIC_LABELS,
     SCHEDULE,
     SCHEDULE_LATE,
     SCHEDULE_OVERLAP,

@@ -7,6 +7,7 @@ mod dial_stdio;
 mod discover;
 mod discover_slow;
 mod node_certificates;
+mod passwords;
 mod remote;
 mod root_rotation;
 mod team;

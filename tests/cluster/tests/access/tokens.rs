@@ -380,7 +380,8 @@ fn a_token_reads_only_the_data_that_its_role_and_stack_permit() {
         contains_all(&reader.run(&list), &["shop_web", "blog_web"]);
     }
     refused(&reader.try_run("swarm join-token worker"), "admin role");
-    contains_all(&reader.run("container top shop_web.1 aux"), &["sleep 1000"]);
+    contains_all(&reader.run("container top shop_web.1 aux"), &["sleep\n"]);
+    contains_all(&ci.run("container top shop_web.1 aux"), &["sleep 1000"]);
     refused(
         &reader.try_run("container top shop_web.1 axe"),
         "admin role",

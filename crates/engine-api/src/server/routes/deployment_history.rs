@@ -12,7 +12,13 @@ use shoal_types::object::{Deployment, HistoryEntry, HistoryResult, Sensitive, So
 use super::deployments::check_stack;
 use crate::{
     convert,
-    server::{access::auth::Caller, backend::Backend, body::Json, error::ApiResult, query::Query},
+    server::{
+        access::{auth::Caller, redact},
+        backend::Backend,
+        body::Json,
+        error::ApiResult,
+        query::Query,
+    },
     wire::{self, DeploymentResult, json},
 };
 
@@ -42,6 +48,7 @@ pub(crate) async fn list(
             && records
                 .iter()
                 .any(|record| record.body.number == entry.number),
+        error: redact::error(&caller, &entry.error.0),
         ..show(entry, caller.sees_secrets())
     });
     let lease = state.get_by_name::<kind::Lease>(stack);

@@ -12,7 +12,7 @@ use shoal_types::{
 use crate::{
     convert::SpecError,
     server::{
-        access::auth::Caller,
+        access::{auth::Caller, redact},
         backend::Backend,
         body::Json,
         error::{ApiError, ApiResult},
@@ -76,7 +76,7 @@ pub(super) fn select<'a, K: Resource>(
             && filters.any("names", |name| name.eq_ignore_ascii_case(&object.name))
             && filters.prefix("name", &object.name)
             && filters.prefix("id", object.id.as_str())
-            && filters.labels("label", &object.labels)
+            && filters.labels("label", &redact::visible(caller, &object.labels))
     });
     let objects = objects.filter_map(|object| K::inspect_as(object, caller));
     objects.collect()

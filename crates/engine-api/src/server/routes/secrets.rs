@@ -14,7 +14,7 @@ use super::{
 use crate::{
     convert::{self, SpecError},
     server::{
-        access::auth::Caller,
+        access::{auth::Caller, redact},
         backend::Backend,
         body::Json,
         error::{ApiError, ApiResult},
@@ -108,6 +108,7 @@ impl<K: FileKind> Resource for K {
         if !caller.sees_secrets() {
             shown.spec.data.clear();
         }
+        redact::labels(caller, &mut shown.spec.labels);
         Some(shown)
     }
 

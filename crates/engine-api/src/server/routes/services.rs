@@ -74,7 +74,7 @@ pub(crate) async fn list(
             && !service.spec.is_one_off()
             && filters.prefix("id", service.id.as_str())
             && filters.prefix("name", &service.spec.name)
-            && filters.labels("label", &service.spec.labels)
+            && filters.labels("label", &redact::visible(&caller, &service.spec.labels))
             && filters.exact("mode", mode_name(service.spec.mode))
             && filters.exact("runtime", "container")
     });

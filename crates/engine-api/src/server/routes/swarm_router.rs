@@ -20,7 +20,7 @@ use super::{
 use crate::{
     convert,
     server::{
-        access::auth::Caller,
+        access::{auth::Caller, redact},
         backend::Backend,
         body::Json,
         error::{ApiError, ApiResult},
@@ -48,7 +48,8 @@ pub(crate) async fn routes(
     });
     let (certificates, now) = (route_status::OwnCertificates::of(&state), now());
     let routes = wanted
-        .map(|(service, route)| route_status::route(&state, &certificates, service, route, now));
+        .map(|(service, route)| route_status::route(&state, &certificates, service, route, now))
+        .map(|route| redact::route(&caller, route));
 
     let page = state.page_route().filter(|page| {
         caller.stack().is_none()

@@ -79,7 +79,7 @@ pub(crate) async fn list(
                 "desired-state",
                 shown_desired(&state, task).as_state().as_str(),
             )
-            && filters.labels("label", &task.service_labels)
+            && filters.labels("label", &redact::visible(&caller, &task.service_labels))
             && (filters.prefix("name", &task.name()) || filters.prefix("name", &task.service_name))
             && filters.exact("runtime", "container")
             && (!up_to_date || is_up_to_date(&state, task))

@@ -22,7 +22,7 @@ use shoal_types::{
 
 use crate::{
     server::{
-        access::auth::Caller,
+        access::{auth::Caller, redact},
         backend::Backend,
         body::{Json, reader},
         error::{ApiError, ApiResult},
@@ -50,7 +50,7 @@ pub(crate) async fn list(
     let wanted = |volume: &Volume| {
         filters.any("name", |name| matches(name, &volume.name))
             && filters.any("driver", |driver| names_driver(driver, volume.driver()))
-            && filters.labels("label", &volume.labels)
+            && filters.labels("label", &redact::visible(&caller, &volume.labels))
             && service_data.is_none_or(|wanted| wanted == has_service_data(&backend, volume))
             && dangling.is_none_or(|wanted| wanted != users.contains_key(&volume.name))
     };
@@ -90,6 +90,7 @@ fn shown_to(caller: &Caller, mut volume: Volume) -> Option<wire::Volume> {
         volume.options.clear();
     }
     let is_visible = caller.sees_object(ObjectKind::Volume, &volume.name, &volume.labels);
+    redact::labels(caller, &mut volume.labels);
     is_visible.then(|| shown(volume))
 }
 

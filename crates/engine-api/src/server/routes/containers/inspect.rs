@@ -53,7 +53,7 @@ pub(crate) async fn inspect(
     shown.exec_ids =
         Some(backend.engine.execs_of(container.id())).filter(|execs| !execs.is_empty());
     if !caller.sees_secrets() {
-        redact::container(&mut shown);
+        redact::container(&caller, &mut shown);
         return Ok(Json(wire::json::to_value(&shown)));
     }
     Ok(Json(with_request(shown, container)))

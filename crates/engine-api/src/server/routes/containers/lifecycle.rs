@@ -16,7 +16,7 @@ use shoal_engine::{
 use crate::{
     convert,
     server::{
-        access::auth::Caller,
+        access::{auth::Caller, redact},
         backend::Backend,
         body::{Document, Json},
         error::{ApiError, ApiResult},
@@ -384,8 +384,9 @@ pub(crate) async fn top(
     }
     let container = backend.engine.inspect(&id).await?;
     let listed = backend.engine.top(container.id(), args).await?;
-    Ok(Json(wire::TopList {
+    let list = wire::TopList {
         titles: listed.titles,
         processes: listed.processes,
-    }))
+    };
+    Ok(Json(redact::processes(&caller, list)))
 }

@@ -18,7 +18,7 @@ use super::{
 };
 use crate::{
     server::{
-        access::auth::Caller,
+        access::{auth::Caller, redact},
         backend::Backend,
         body::Json,
         error::{ApiError, ApiResult},
@@ -119,7 +119,7 @@ pub(crate) async fn list(
             && (exposed.is_empty() || exposed.iter().any(|ports| has(ports, false)))
             && (any_state || container.status().is_active())
             && is_task.is_none_or(|wanted| wanted == container.is_managed)
-            && is_selected(&backend, &filters, container)
+            && is_selected(&backend, &caller, &filters, container)
     });
     containers.sort_by_key(|container| std::cmp::Reverse(container.desired.created));
     containers.truncate(limit.unwrap_or(usize::MAX));
@@ -128,6 +128,7 @@ pub(crate) async fn list(
         let names = linked.get(&summary.id);
         summary.names.extend(names.into_iter().flatten().cloned());
         summary.health = (version.minor >= 52).then(|| health(container));
+        redact::container_summary(&caller, summary);
     }
     Ok(Json(shown))
 }
@@ -206,7 +207,12 @@ async fn created(backend: &Backend, filters: &Filters, key: &str) -> ApiResult<O
     }
 }
 
-fn is_selected(backend: &Backend, filters: &Filters, container: &Snapshot) -> bool {
+fn is_selected(
+    backend: &Backend,
+    caller: &Caller,
+    filters: &Filters,
+    container: &Snapshot,
+) -> bool {
     let health = container.health_status();
     filters.any("id", |id| container.id().as_str().starts_with(id))
         && !["ancestor", "network", "volume"]
@@ -218,7 +224,8 @@ fn is_selected(backend: &Backend, filters: &Filters, container: &Snapshot) -> bo
         })
         && filters.exact("status", container.status().as_str())
         && filters.exact("health", health.map_or("none", HealthStatus::as_str))
-        && (filters.get("label").is_empty() || filters.labels("label", &container.labels()))
+        && (filters.get("label").is_empty()
+            || filters.labels("label", &redact::visible(caller, &container.labels())))
         && filters.any("exited", |code| {
             container.status() == Status::Exited && code.parse() == Ok(container.exit_code())
         })

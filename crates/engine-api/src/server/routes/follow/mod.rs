@@ -22,7 +22,7 @@ use super::{
 };
 use crate::{
     server::{
-        access::auth::Caller,
+        access::{auth::Caller, redact},
         backend::Backend,
         body::Json,
         error::{ApiError, ApiResult},
@@ -65,8 +65,10 @@ pub(crate) async fn status(
     if !caller.sees_secrets() {
         status.output.clear();
         let last = status.last_commit.iter_mut().chain(&mut status.last_images);
-        last.chain(&mut status.open_images)
-            .for_each(|result| result.output.clear());
+        for result in last.chain(&mut status.open_images) {
+            result.output.clear();
+            result.error = redact::error(&caller, &result.error);
+        }
     }
     Ok(Json(status))
 }

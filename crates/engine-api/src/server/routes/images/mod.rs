@@ -24,7 +24,7 @@ use self::names::{check_platform, check_target, familiar, with_tag};
 use crate::{
     convert,
     server::{
-        access::auth::Caller,
+        access::{auth::Caller, redact},
         backend::Backend,
         body::Json,
         engine_errors::{remove_error, tag_error},
@@ -50,6 +50,7 @@ const FILTERS: &[&str] = &[
 
 pub(crate) async fn list(
     backend: Backend,
+    caller: Caller,
     version: ApiVersion,
     query: Query,
 ) -> ApiResult<Json<Vec<wire::ImageSummary>>> {
@@ -65,7 +66,7 @@ pub(crate) async fn list(
             && before.is_none_or(|other| created < other)
             && since.is_none_or(|other| created > other)
             && dangling.is_none_or(|wanted| wanted == image.repo_tags.is_empty())
-            && filters.selects(&labels)
+            && filters.selects(&redact::visible(&caller, &labels))
             && !filters.is_blank("reference")
     });
     images.sort_by_key(|(image, _)| std::cmp::Reverse(convert::image_created(image)));
@@ -74,6 +75,9 @@ pub(crate) async fn list(
         .map(|(image, containers)| convert::image_summary(image, *containers));
     let mut images: Vec<_> = images.collect();
     images.retain_mut(|image| keep_references(&filters, image));
+    for labels in images.iter_mut().filter_map(|image| image.labels.as_mut()) {
+        redact::labels(&caller, labels);
+    }
     if has_virtual_size(version) {
         for image in &mut images {
             image.virtual_size = image.size;
@@ -189,9 +193,7 @@ pub(crate) async fn inspect(
     if has_virtual_size(version) {
         image.virtual_size = image.size;
     }
-    if !caller.sees_secrets() {
-        image.config.env = None;
-    }
+    redact::config(&caller, &mut image.config);
     Ok(Json(image))
 }
 

@@ -26,7 +26,7 @@ use super::{
 use crate::{
     convert,
     server::{
-        access::auth::Caller,
+        access::{auth::Caller, redact},
         backend::Backend,
         body::{Json, read},
         error::{ApiError, ApiResult},
@@ -55,7 +55,7 @@ pub(crate) async fn list(
         engine.network(BRIDGE).await?;
         let networks = engine.networks();
         for network in networks.list() {
-            let view = view(&backend, &network);
+            let view = redact::network(&caller, view(&backend, &network));
             let is_builtin = network.name == BRIDGE;
             let is_used = || is_builtin || !networks.members(&network.id).is_empty();
             if filter.matches(&view, is_builtin, is_used) {
@@ -87,7 +87,7 @@ pub(crate) async fn inspect(
     if matches!(query.text("scope"), "" | "local")
         && let Some(network) = find(&backend, &reference).await
     {
-        let mut shown = add_members(view(&backend, &network)).await?;
+        let mut shown = add_members(redact::network(&caller, view(&backend, &network))).await?;
         if network.name == BRIDGE {
             let mtu = backend.engine.networks().default_mtu().await;
             let options = shown.options.get_or_insert_default();

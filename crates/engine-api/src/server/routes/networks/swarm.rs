@@ -23,7 +23,7 @@ use super::view::{ListFilter, PruneFilter};
 use crate::{
     convert,
     server::{
-        access::auth::Caller,
+        access::{auth::Caller, redact},
         backend::Backend,
         body::Json,
         error::{ApiError, ApiResult},
@@ -53,6 +53,7 @@ pub(crate) async fn list(
     });
     let Ok(manager) = backend.manager() else {
         let networks = assigned(&backend).into_iter();
+        let networks = networks.map(|network| redact::network(&caller, network));
         // A worker knows only the networks that it uses.
         let networks = networks.filter(|network| {
             filter.matches(network, convert::is_predefined(&network.name), || true)
@@ -64,7 +65,7 @@ pub(crate) async fn list(
     let networks = state.networks();
     let networks = networks.filter(|network| sees(&network.spec.name, &network.spec.labels));
     let networks = networks.filter_map(|network| {
-        let shown = convert::network_inspect(network);
+        let shown = redact::network(&caller, convert::network_inspect(network));
         filter
             .matches(&shown, network.predefined, || is_used(&state, network))
             .then_some(shown)
@@ -133,7 +134,7 @@ pub(crate) async fn inspect(
         return Err(ApiError::not_found("network", &id));
     }
     let Ok(manager) = backend.manager() else {
-        let network = find_local(assigned(&backend), &id)?;
+        let network = redact::network(&caller, find_local(assigned(&backend), &id)?);
         return Ok(Json(wire::NetworkInspect {
             containers: Some(network_members(&backend, &network.id).await?),
             ..network
@@ -143,13 +144,16 @@ pub(crate) async fn inspect(
     let network = find::network(&state, &id)?;
     if !caller.sees(&network.spec.labels) {
         // The members of a shared network belong to other stacks.
-        return Ok(Json(convert::network_inspect(network)));
+        return Ok(Json(redact::network(
+            &caller,
+            convert::network_inspect(network),
+        )));
     }
     let is_verbose = query.flag("verbose");
     let mut shown = wire::NetworkInspect {
         containers: Some(network_members(&backend, network.id.as_str()).await?),
         peers: peers(&state, network),
-        ..convert::network_inspect(network)
+        ..redact::network(&caller, convert::network_inspect(network))
     };
     if is_verbose || version.minor >= 52 {
         shown.services = services(&state, network);

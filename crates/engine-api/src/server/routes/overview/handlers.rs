@@ -47,7 +47,7 @@ pub(crate) async fn problems(
     let problems = current_problems(&*manager)?;
     let includes = selection.problem_filter(&state)?;
     let shown = problems.list.iter().filter(|problem| includes(problem));
-    Ok(Json(shown.map(rows::problem).collect()))
+    Ok(Json(shown.map(|own| rows::problem(&caller, own)).collect()))
 }
 
 pub(crate) async fn overview(

@@ -11,7 +11,10 @@ use shoal_types::{
 use super::scope::{Scope, Summary, add, amount, concerns_node, condition_with, used_by};
 use crate::{
     convert,
-    server::routes::traffic,
+    server::{
+        access::{auth::Caller, redact},
+        routes::traffic,
+    },
     wire::{self, Amount, Condition},
 };
 
@@ -29,7 +32,7 @@ fn digest(image: &str) -> String {
     image.split_once('@').unwrap_or_default().1.to_owned()
 }
 
-pub(super) fn problem(problem: &Problem) -> wire::Problem {
+pub(super) fn problem(caller: &Caller, problem: &Problem) -> wire::Problem {
     wire::Problem {
         kind: problem.kind.as_str().to_owned(),
         severity: problem.kind.severity().into(),
@@ -38,7 +41,7 @@ pub(super) fn problem(problem: &Problem) -> wire::Problem {
         service: problem.service.clone(),
         stack: problem.stack.clone(),
         since: problem.since.into(),
-        message: problem.message.clone(),
+        message: redact::error(caller, &problem.message),
         command: problem.command.clone(),
     }
 }
@@ -72,7 +75,7 @@ pub(super) fn service_row(scope: &Scope<'_>, summary: &Summary<'_>) -> wire::Ser
         problems: summary.problems,
         image: without_digest(&spec.task.container.image).to_owned(),
         image_digest: digest(&spec.task.container.image),
-        outage: summary.outage.unwrap_or_default().to_owned(),
+        outage: redact::error(scope.selection.caller, summary.outage.unwrap_or_default()),
         is_project: spec.extensions.compose && stack_of(&spec.labels).is_some(),
         mode: mode.to_owned(),
         running_tasks: status.running_tasks,
@@ -145,7 +148,7 @@ pub(super) fn task_row(scope: &Scope<'_>, service: &Service, task: &Task) -> wir
             .as_str()
             .into(),
         since: task.status.at.into(),
-        error: task.status.err.clone(),
+        error: redact::error(scope.selection.caller, &task.status.err),
         is_up_to_date: task.spec == service.spec.task,
         container_id: container
             .map(|container| container.id.to_string())

@@ -19,7 +19,10 @@ use super::{
 };
 use crate::{
     convert,
-    server::routes::{maintenance, route_status, volume_protection::VolumeFacts},
+    server::{
+        access::redact,
+        routes::{maintenance, route_status, volume_protection::VolumeFacts},
+    },
     wire::{self, Condition, OverviewTable},
 };
 
@@ -139,10 +142,15 @@ fn problems(scope: &Scope<'_>, paging: &Paging) -> Page<wire::Problem> {
         time: problem.since,
         ..SortKey::default()
     });
-    let text = |index: usize| format!("{} {}", all[index].key(), all[index].message);
+    let text = |index: usize| {
+        let message = redact::error(scope.selection.caller, &all[index].message);
+        format!("{} {message}", all[index].key())
+    };
     let (page, total) = paging.select(&keys.collect::<Vec<_>>(), &text);
     (
-        page.into_iter().map(|index| problem(all[index])).collect(),
+        page.into_iter()
+            .map(|index| problem(scope.selection.caller, all[index]))
+            .collect(),
         total,
     )
 }
@@ -322,13 +330,9 @@ fn routes(scope: &Scope<'_>, paging: &Paging) -> Page<wire::Route> {
     let (page, total) = paging.select(&keys, &text);
     let certificates = route_status::OwnCertificates::of(scope.state);
     let row = |index: usize| {
-        route_status::route(
-            scope.state,
-            &certificates,
-            all[index].0,
-            all[index].1,
-            now(),
-        )
+        let (service, route) = all[index];
+        let shown = route_status::route(scope.state, &certificates, service, route, now());
+        redact::route(scope.selection.caller, shown)
     };
     (page.into_iter().map(row).collect(), total)
 }

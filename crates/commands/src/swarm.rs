@@ -79,7 +79,7 @@ pub(crate) struct Settings {
     /// Require an unlock key to start a stopped manager
     #[arg(long, value_name = "bool")]
     autolock: Option<bool>,
-    /// Encrypt all container traffic between nodes (default for a new cluster at a public address)
+    /// Encrypt all container traffic between nodes (default for a new cluster if the kernel has WireGuard)
     #[arg(long, value_name = "bool")]
     encrypt: Option<bool>,
 }

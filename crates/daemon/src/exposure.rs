@@ -7,9 +7,19 @@ use shoal_types::{nat::NEEDS_ENCRYPTION, object::NodeDescription};
 
 use crate::advertise::is_external;
 
-/// Returns whether a swarm whose first node is `node` encrypts all traffic by default.
-pub(crate) fn encrypts_by_default(node: &NodeDescription) -> bool {
-    node.extensions.tunnel_key.is_some() && node.data_addr.is_some_and(is_external)
+/// Returns whether a new swarm encrypts all traffic, or the reason why it cannot do so as
+/// `requested`. `node` is its first node.
+pub(crate) fn encrypts(
+    node: &NodeDescription,
+    requested: Option<bool>,
+) -> Result<bool, &'static str> {
+    match (requested, node.extensions.tunnel_key.is_some()) {
+        (Some(true), false) => Err(
+            "traffic cannot be encrypted, because this kernel has no WireGuard: run \
+             \"modprobe wireguard\", and restart the daemon",
+        ),
+        (requested, has_wireguard) => Ok(requested.unwrap_or(has_wireguard)),
+    }
 }
 
 /// Returns the warnings of `node` in a swarm that does not encrypt all traffic.
@@ -76,10 +86,14 @@ mod tests {
     }
 
     #[test]
-    fn the_default_needs_a_public_address_and_wireguard() {
-        assert!(encrypts_by_default(&node(PUBLIC, true)));
-        assert!(!encrypts_by_default(&node(PUBLIC, false)));
-        assert!(!encrypts_by_default(&node(PRIVATE, true)));
+    fn a_new_swarm_encrypts_at_any_address_if_its_first_node_can() {
+        for address in [PUBLIC, PRIVATE] {
+            let (with, without) = (node(address, true), node(address, false));
+            assert_eq!(encrypts(&with, None), Ok(true));
+            assert_eq!(encrypts(&with, Some(false)), Ok(false));
+            assert_eq!(encrypts(&without, None), Ok(false));
+            assert!(encrypts(&without, Some(true)).is_err());
+        }
     }
 
     #[test]

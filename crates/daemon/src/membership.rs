@@ -298,18 +298,9 @@ impl SwarmMembership {
                 other => failed("force a new cluster")(other),
             });
         }
-        let has_wireguard = self
-            .node
-            .agent()
-            .description()
-            .extensions
-            .tunnel_key
-            .is_some();
-        if request.encrypt_traffic == Some(true) && !has_wireguard {
-            let message = "traffic cannot be encrypted, because this kernel has no WireGuard: run \
-                \"modprobe wireguard\", and restart the daemon";
-            return Err(SwarmError::Invalid(message.to_owned()));
-        }
+        let encrypts =
+            exposure::encrypts(&self.node.agent().description(), request.encrypt_traffic)
+                .map_err(|reason| SwarmError::Invalid(reason.to_owned()))?;
 
         let edit = move |options: &mut InitOptions| {
             options.availability = request.availability;
@@ -323,8 +314,7 @@ impl SwarmMembership {
             cluster.extensions.raft_ticks = request.raft_ticks;
             cluster.unlock_key = request.autolock.then(new_unlock_key);
             cluster.labels = request.labels;
-            let default = exposure::encrypts_by_default(&options.description);
-            cluster.extensions.encrypt_traffic = request.encrypt_traffic.unwrap_or(default);
+            cluster.extensions.encrypt_traffic = encrypts;
             let own = &options.description.extensions.host_subnets;
             if !request.address_pools.is_empty() {
                 cluster.address_pools = request.address_pools;

@@ -102,7 +102,7 @@ pub struct InitRequest {
     pub raft_ticks: [u32; 2],
     /// Managers need the unlock key after a restart.
     pub autolock: bool,
-    /// With `None`, traffic is encrypted if the node has a public address and WireGuard.
+    /// With `None`, traffic is encrypted if the node has WireGuard.
     pub encrypt_traffic: Option<bool>,
     pub labels: BTreeMap<String, String>,
 }

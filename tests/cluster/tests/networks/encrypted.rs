@@ -223,15 +223,15 @@ fn reach_both_tasks(cluster: &Cluster) {
 
 #[test]
 #[ignore = "needs a kernel with WireGuard"]
-fn with_wireguard_a_swarm_on_public_addresses_is_encrypted() {
+fn with_wireguard_a_new_swarm_is_encrypted() {
     let cluster = Cluster::new(2);
-    let [init, join] = form_at_public_addresses(&cluster);
-    assert!(
-        init.contains("is encrypted") && join.is_empty(),
-        "{init}{join}"
-    );
-
     let manager = cluster.host(0);
+    // Docker's client knows nothing of the setting, so this is the daemon's default.
+    let address = cluster.addr(0).to_string();
+    manager.docker(&["swarm", "init", "--advertise-addr", &address]);
+    cluster.join(1, Role::Worker, 0);
+    cluster.wait_ready(0, 2);
+
     shoal(
         manager,
         "service create --mode global --name web -p 8080:80 shoal/hello",
@@ -257,7 +257,6 @@ fn with_wireguard_a_swarm_on_public_addresses_is_encrypted() {
         }
         reach_both_tasks(&cluster);
     }
-    remove_public_addresses(&cluster);
 }
 
 #[test]

@@ -68,7 +68,7 @@ fn a_new_swarm_accepts_vxlan_only_from_its_nodes() {
     // packet to an unfiltered port, whose arrival proves that the first was processed.
     first.sh(
         "nft 'add table ip seen; add chain ip seen input { type filter hook input priority 200; }; \
-        add rule ip seen input ip saddr 10.200.7.2 udp dport 4789 counter comment node; \
+        add rule ip seen input ip saddr 10.200.7.2 udp dport 4789-4790 counter comment node; \
         add rule ip seen input ip saddr != 10.200.7.2 udp dport 4789 counter comment stranger; \
         add rule ip seen input udp dport 4791 counter comment control'",
     );

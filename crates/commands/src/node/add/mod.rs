@@ -370,12 +370,10 @@ async fn join(swarm: &Swarm, hosts: &mut [Host<'_>], is_new_swarm: bool) -> Resu
             continue;
         }
         if host.outside.is_some() && !swarm.is_encrypted() {
-            swarm.set_encryption(true).await?;
+            swarm.encrypt().await?;
         }
-        if !is_new_swarm {
+        if !is_new_swarm || index > 0 {
             swarm.join(host, &remotes).await?;
-        } else if index > 0 {
-            swarm.join_new(host, &remotes).await?;
         }
         host.is_member = true;
 

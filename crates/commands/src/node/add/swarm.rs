@@ -145,23 +145,9 @@ impl Swarm {
         self.wait_until_healthy(host.server).await
     }
 
-    /// Like [`Self::join`], for a swarm that this command has created. If `host` cannot encrypt,
-    /// the swarm does not either. The encryption of an existing swarm is never turned off.
-    pub(super) async fn join_new(&self, host: &Host<'_>, managers: &[SocketAddr]) -> Result {
-        match self.join(host, managers).await {
-            Err(error) if error.to_string().contains(shoal_types::NO_WIREGUARD) => {}
-            result => return result,
-        }
-
-        host.server
-            .warn("its kernel has no WireGuard, so the swarm cannot encrypt its traffic");
-        self.set_encryption(false).await?;
-        self.join(host, managers).await
-    }
-
-    pub(super) async fn set_encryption(&self, is_on: bool) -> Result {
+    pub(super) async fn encrypt(&self) -> Result {
         let changed = crate::swarm::change(&self.api, None, |swarm| {
-            swarm.spec.encryption_config.encrypt_traffic = Some(is_on);
+            swarm.spec.encryption_config.encrypt_traffic = Some(true);
         });
         changed.await.map(drop)
     }

@@ -219,6 +219,7 @@ impl Node {
             dns_process: false,
             userland_proxy: false,
             vxlan_nodes_only: false,
+            metadata_addresses: Vec::new(),
             firewall_file: None,
         };
         let runtime = namespace.thread(|| {

@@ -3,7 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use shoal_engine::{StepNetwork, blueprint::HostOptions, image::pattern::Ignored};
-use shoal_types::spec::{Resources, Ulimit};
+use shoal_types::{
+    metadata,
+    spec::{Resources, Ulimit},
+};
 
 use crate::{cache_source::CacheSource, context::Contexts};
 
@@ -68,9 +71,16 @@ pub struct StackScope {
     pub stack: String,
     /// The repositories whose local images the stack may use.
     pub images: Vec<String>,
+    /// The build may ask for the clouds' metadata services.
+    pub allows_metadata: bool,
 }
 
 impl Request {
+    /// Whether the steps are kept from the clouds' metadata services.
+    pub(crate) fn blocks_metadata(&self) -> bool {
+        (self.is_deployment || self.scope.is_some()) && !metadata::is_requested(&self.labels)
+    }
+
     /// Whether the build arguments request that `.git` is kept when the context is a Git repository.
     pub fn keeps_git_dir(&self) -> bool {
         let value = self.args.get("BUILDKIT_CONTEXT_KEEP_GIT_DIR");

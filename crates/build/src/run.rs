@@ -181,6 +181,7 @@ impl Build {
             mounts: mounted.points.clone(),
             files: mounted.files.clone(),
             network,
+            blocks_metadata: self.request.blocks_metadata(),
         };
         let output = |stream: u8, bytes: &[u8]| {
             self.client.report(Event::Output {

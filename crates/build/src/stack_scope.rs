@@ -8,7 +8,7 @@ use shoal_engine::{
     StepNetwork,
     image::{ImageStore, Reference, private_prefix},
 };
-use shoal_types::image::repository_of;
+use shoal_types::{image::repository_of, metadata};
 
 use crate::{
     error::BuildError,
@@ -66,6 +66,10 @@ impl Request {
         if !self.ulimits.is_empty() {
             self.require_admin("set the ulimits of a build")?;
         }
+        let has_exception = self.scope.as_ref().is_some_and(|own| own.allows_metadata);
+        if metadata::is_requested(&self.labels) && !has_exception {
+            self.require_admin("reach the cloud's metadata service without --allow metadata")?;
+        }
         Ok(())
     }
 
@@ -91,6 +95,7 @@ mod tests {
         StackScope {
             stack: stack.to_owned(),
             images: Vec::new(),
+            allows_metadata: false,
         }
     }
 
@@ -113,6 +118,17 @@ mod tests {
             assert!(Reference::parse(&name).is_ok(), "{name}");
             assert!(names.insert(name));
         }
+    }
+
+    #[test]
+    fn a_stack_reaches_the_metadata_service_only_with_the_label_and_the_exception() {
+        let mut request = request("a");
+        assert!(request.blocks_metadata() && !Request::default().blocks_metadata());
+
+        request.labels = [(metadata::LABEL.to_owned(), "allow".to_owned())].into();
+        assert!(request.check_scope().is_err());
+        request.scope.as_mut().unwrap().allows_metadata = true;
+        assert!(request.check_scope().is_ok() && !request.blocks_metadata());
     }
 
     #[test]

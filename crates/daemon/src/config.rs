@@ -47,6 +47,8 @@ pub struct Config {
     pub userland_proxy: bool,
     /// Drop VXLAN packets whose source is not a node.
     pub vxlan_nodes_only: bool,
+    /// The addresses of the clouds' metadata services, which projects cannot reach.
+    pub metadata_addresses: Vec<std::net::IpAddr>,
     /// Below this share of free disk space, the daemon removes build cache and unused task images. 0 disables that.
     pub min_free_percent: u8,
     /// The time between samples of the containers' usage.

@@ -40,6 +40,7 @@ pub(crate) fn network_config(
         dns_process: true,
         userland_proxy: false,
         vxlan_nodes_only: false,
+        metadata_addresses: Vec::new(),
         firewall_file: Some(dirs.data.join("engine/docker-firewall.json")),
     }
 }

@@ -356,6 +356,9 @@ async fn start_agent(
     let mut network = network_config(dirs, uplink_pool, servers);
     network.userland_proxy = config.userland_proxy;
     network.vxlan_nodes_only = config.vxlan_nodes_only;
+    network
+        .metadata_addresses
+        .clone_from(&config.metadata_addresses);
     let datapath = Datapath::open(network)
         .await
         .context("failed to set up container networking")?;

@@ -43,6 +43,8 @@ pub struct Step {
     pub mounts: Vec<MountPoint>,
     pub files: Vec<ContainerFile>,
     pub network: StepNetwork,
+    /// Keeps a step with its own network namespace from the clouds' metadata services.
+    pub blocks_metadata: bool,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -178,6 +180,7 @@ impl Engine {
             blueprint: &blueprint,
             request: Some(request),
             endpoints: &guard.endpoints,
+            blocks_metadata: step.blocks_metadata,
             output,
             result: Err(EngineError::NotFound(id.to_string())),
         };
@@ -245,6 +248,7 @@ struct Worker<'a> {
     /// The request to create the container. It is `None` once it has been used.
     request: Option<CreateRequest>,
     endpoints: &'a [Endpoint],
+    blocks_metadata: bool,
     output: StepOutput<'a>,
     /// The result of the step. It starts as an error, which is returned if the container disappears without an exit status.
     result: Result<ExitStatus, EngineError>,
@@ -294,7 +298,8 @@ impl Workload for Worker<'_> {
 impl Worker<'_> {
     async fn create(&mut self) -> Result<(), StepError> {
         let (container, blueprint) = (&mut self.container, self.blueprint);
-        let endpoints = container.endpoints(self.endpoints.to_vec(), &blueprint.spec);
+        let mut endpoints = container.endpoints(self.endpoints.to_vec(), &blueprint.spec);
+        endpoints.blocks_metadata = self.blocks_metadata;
         if let Some(request) = self.request.take() {
             let created = container.create_sandbox(blueprint, request, &endpoints);
             created.await?;

@@ -33,6 +33,8 @@ pub struct NetworkConfig {
     pub userland_proxy: bool,
     /// Whether the host drops VXLAN packets whose source is not a node.
     pub vxlan_nodes_only: bool,
+    /// The addresses of the clouds' metadata services.
+    pub metadata_addresses: Vec<IpAddr>,
     /// Records across reboots which firewall chains accepted published ports beside Docker.
     pub firewall_file: Option<PathBuf>,
 }
@@ -159,6 +161,7 @@ mod tests {
             dns_process: false,
             userland_proxy: false,
             vxlan_nodes_only: false,
+            metadata_addresses: Vec::new(),
             firewall_file: None,
         }
     }

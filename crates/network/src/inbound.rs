@@ -89,7 +89,12 @@ pub(crate) fn apply(
     Ok(())
 }
 
-fn create(socket: &mut Socket, name: &str, chains: Vec<Chain>) -> Result<(), KernelError> {
+/// Creates a table in a container's namespace, unless it exists.
+pub(crate) fn create(
+    socket: &mut Socket,
+    name: &str,
+    chains: Vec<Chain>,
+) -> Result<(), KernelError> {
     if nft::dump(socket, name)?.is_some() {
         return Ok(());
     }

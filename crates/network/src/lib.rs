@@ -43,6 +43,7 @@ mod inbound;
 mod ipv6;
 mod lan;
 mod loopback;
+mod metadata;
 mod model;
 mod mtu;
 mod netlink;

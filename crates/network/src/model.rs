@@ -381,6 +381,9 @@ pub struct ContainerEndpoints {
     pub dns: Option<Vec<SocketAddr>>,
     /// Whether the namespace needs no DNS server.
     pub without_dns: bool,
+    /// Refuses connections to the [metadata services](crate::NetworkConfig::metadata_addresses), for
+    /// as long as the namespace exists.
+    pub blocks_metadata: bool,
 }
 
 /// A container's attachment to one network.

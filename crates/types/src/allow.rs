@@ -64,6 +64,8 @@ pub enum Allow {
     ForwardAuth(String),
     /// Copy this stack into previews and rehearsals, which reveals its data and secrets.
     Fork(String),
+    /// Reach the clouds' [metadata services](crate::metadata).
+    Metadata,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -170,7 +172,7 @@ impl FromStr for Allow {
     type Err = ParseAllowError;
 
     fn from_str(text: &str) -> Result<Self, ParseAllowError> {
-        const ANY: &str = "exec, discover, subnet, security-opt, oom-score-adj, or KEY=VALUE with the key bind, volume, \
+        const ANY: &str = "exec, discover, metadata, subnet, security-opt, oom-score-adj, or KEY=VALUE with the key bind, volume, \
                            volume-driver, network, alias, secret, config, image, host, forward-auth, fork, cap, device, sysctl, port or log-driver";
         let error = |expected| ParseAllowError {
             text: text.chars().take(100).collect(),
@@ -183,6 +185,7 @@ impl FromStr for Allow {
             return match text {
                 "exec" => Ok(Self::Exec),
                 "discover" => Ok(Self::Discover),
+                "metadata" => Ok(Self::Metadata),
                 "subnet" => Ok(Self::Subnet),
                 "security-opt" => Ok(Self::SecurityOpt),
                 "oom-score-adj" => Ok(Self::OomScoreAdj),
@@ -235,6 +238,7 @@ impl fmt::Display for Allow {
         match self {
             Self::Exec => f.write_str("exec"),
             Self::Discover => f.write_str("discover"),
+            Self::Metadata => f.write_str("metadata"),
             Self::Subnet => f.write_str("subnet"),
             Self::SecurityOpt => f.write_str("security-opt"),
             Self::OomScoreAdj => f.write_str("oom-score-adj"),
@@ -283,6 +287,9 @@ impl From<Allow> for String {
         if matches!(allow, Allow::Fork(_)) {
             format::require_level(FeatureLevel::CHANGES);
         }
+        if allow == Allow::Metadata {
+            format::require_level(FeatureLevel::GUARDS);
+        }
         allow.to_string()
     }
 }
@@ -309,7 +316,7 @@ mod tests {
 
     #[test]
     fn every_exception_is_stored_as_its_text() {
-        let all = "exec discover subnet security-opt oom-score-adj bind=/srv bind=/srv:ro volume=v volume-driver=local \
+        let all = "exec discover metadata subnet security-opt oom-score-adj bind=/srv bind=/srv:ro volume=v volume-driver=local \
                    network=edge alias=db secret=s config=c image=registry:5000/a host=*.example.com cap=NET_ADMIN \
                    sysctl=net.core.somaxconn port=80 port=80-90 port=auto log-driver=gelf";
         for text in all.split(' ') {

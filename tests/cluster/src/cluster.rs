@@ -82,6 +82,9 @@ pub struct Cluster {
 }
 
 impl Cluster {
+    /// The address of [`Self::client`], for a daemon's flags.
+    pub const CLIENT: Ipv4Addr = Switch::client_address();
+
     /// Starts `count` hosts that are not in a swarm.
     #[track_caller]
     pub fn new(count: usize) -> Self {

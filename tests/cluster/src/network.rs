@@ -288,7 +288,7 @@ impl Switch {
         ok(self.network.command("nft").arg(rule))
     }
 
-    pub(crate) fn client_address() -> Ipv4Addr {
+    pub(crate) const fn client_address() -> Ipv4Addr {
         CLIENT
     }
 

@@ -130,6 +130,9 @@ pub(super) struct DaemonArgs {
     /// Total size of the logs of removed tasks (default: 10% of the disk, at most 4GiB)
     #[arg(long, value_name = "bytes", value_parser = values::size)]
     pub(super) log_retention_size: Option<u64>,
+    /// Address of a cloud metadata service, which projects cannot reach (default: those of the common clouds)
+    #[arg(long, value_name = "list")]
+    pub(super) metadata_address: Vec<std::net::IpAddr>,
     /// Address and port for /metrics and /health, which are served without authentication
     #[arg(long, value_name = "string")]
     pub(super) metrics_addr: Option<String>,

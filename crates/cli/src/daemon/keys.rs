@@ -56,6 +56,7 @@ pub(super) const SUPPORTED: &[(&str, &str, Form)] = &[
     ("log-reserve", "log-reserve", Form::Size),
     ("log-retention", "log-retention", Form::Text),
     ("log-retention-size", "log-retention-size", Form::Size),
+    ("metadata-addresses", "metadata-address", Form::List),
     ("metrics-addr", "metrics-addr", Form::Text),
     ("metrics-labels", "metrics-label", Form::List),
     ("min-free-disk", "min-free-disk", Form::Number),

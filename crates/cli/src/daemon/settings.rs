@@ -67,6 +67,11 @@ pub(super) fn resolve(merged: &Merged) -> Result<Config> {
         uplink_pool: args.uplink_pool,
         userland_proxy: args.userland_proxy.unwrap_or(true),
         vxlan_nodes_only: args.vxlan_nodes_only,
+        metadata_addresses: if args.metadata_address.is_empty() {
+            shoal_types::metadata::ADDRESSES.to_vec()
+        } else {
+            args.metadata_address.clone()
+        },
         logging: LogConfig {
             level: args.log_level.to_lowercase(),
             debug: args.debug,

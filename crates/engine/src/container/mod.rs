@@ -350,6 +350,7 @@ impl Container {
             names: BTreeMap::new(),
             dns: (!servers.is_empty()).then_some(servers),
             without_dns: false,
+            blocks_metadata: false,
         }
     }
 

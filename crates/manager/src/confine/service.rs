@@ -170,7 +170,15 @@ impl Confinement<'_> {
             oom_score_adj,
             registry_auth: _,
         } = spec;
-        self.inner_labels("TaskTemplate.ContainerSpec.Labels", labels)?;
+        let field = "TaskTemplate.ContainerSpec.Labels";
+        self.inner_labels(field, labels)?;
+        if shoal_types::metadata::is_requested(labels) {
+            self.require(
+                &Allow::Metadata,
+                field,
+                "reach the cloud's metadata service",
+            )?;
+        }
         for mount in mounts {
             self.mount(state, mount, discover_socket)?;
         }

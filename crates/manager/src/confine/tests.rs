@@ -217,6 +217,10 @@ fn each_refusal_names_the_exception_that_lifts_it() {
             s.task.extensions.interface_sysctls = [(testing::network_id(3), list)].into();
         }),
         ("oom-score-adj", |s| s.task.container.oom_score_adj = -1),
+        ("metadata", |s| {
+            let labels = &mut s.task.container.labels;
+            labels.insert("shoal.metadata".to_owned(), "allow".to_owned());
+        }),
         ("network=host", |s| s.task.host_network = true),
         ("network=front", |s| join(s, &[])),
         ("device=/dev/fuse", |s| option(s, "devices", "/dev/fuse:/a")),

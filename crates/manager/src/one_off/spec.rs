@@ -256,7 +256,9 @@ fn isolate(task: &mut TaskSpec) {
     let container = &mut task.container;
     container.hostname.clear();
     container.env.retain(|entry| key(entry) != "VIRTUAL_HOST");
-    container.labels.retain(|label, _| label == STACK_LABEL);
+    container
+        .labels
+        .retain(|label, _| label == STACK_LABEL || label == shoal_types::metadata::LABEL);
     let marks = [
         ("com.docker.compose.oneoff", "True"),
         ("traefik.enable", "false"),

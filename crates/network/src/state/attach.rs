@@ -15,7 +15,7 @@ use crate::{
     check::is_host_address,
     endpoint::{Attachment, NUMBERS, Target, assign_default_routes},
     error::AttachError,
-    inbound, lan,
+    inbound, lan, metadata,
     model::{ContainerEndpoints, Endpoint},
     netlink::{Batch, Connections, KernelError, Plan, Routing, Socket, link::mac_of},
     options,
@@ -31,6 +31,10 @@ impl State {
     ) -> Result<(), AttachError> {
         // The port may come into use again.
         self.detached_port = None;
+        if group.blocks_metadata {
+            let blocked = metadata::block(container.as_fd(), &self.config.metadata_addresses);
+            blocked.map_err(AttachError::Namespace)?;
+        }
         self.connect(container, &group.owner, &group.endpoints)?;
         let served = self.dns.attach(container.as_fd(), group);
         served.map_err(AttachError::Dns)

@@ -138,6 +138,7 @@ impl Host {
             dns_process: false,
             userland_proxy: false,
             vxlan_nodes_only: false,
+            metadata_addresses: Vec::new(),
             firewall_file: None,
         };
         Self::with(inside, addr, config)

@@ -135,6 +135,7 @@ impl World {
             dns_process: false,
             userland_proxy: false,
             vxlan_nodes_only: false,
+            metadata_addresses: Vec::new(),
             firewall_file: None,
         };
         Self { config, client }

@@ -476,7 +476,12 @@ impl Worker {
 
     fn endpoints(&self, task: &Task) -> ContainerEndpoints {
         let (set, _) = self.context.newest();
+        // An upgrade leaves the containers that already run as they are.
+        let is_new = self.local().status.state < TaskState::Running;
+        let labels = &task.spec.container.labels;
         ContainerEndpoints {
+            blocks_metadata: is_new
+                && shoal_types::metadata::is_blocked(&task.service_labels, labels),
             group: network::stack(task).into(),
             search: network::search(task, &set),
             names: network::private_names(task, &set),

@@ -13,7 +13,7 @@ use shoal_api_types::{
     wire::Map,
 };
 use shoal_compose::{Loaded, Service};
-use shoal_types::spec::Route;
+use shoal_types::{metadata, spec::Route};
 
 use super::{dormant, traefik::completed};
 use crate::model::{
@@ -135,7 +135,7 @@ fn routes_of(service: &Service, member: Option<&Member>) -> Result<Vec<Route>, S
 fn copy_options(service: &mut Service) {
     let has_routes = has_routes(service);
     let mut found = service.labels.clone();
-    found.retain(|label, _| label.starts_with(options::PREFIX));
+    found.retain(|label, _| label.starts_with(options::PREFIX) && label != metadata::LABEL);
     for (label, _) in options::route_labels(&service.labels).filter(|_| has_routes) {
         found.remove(label);
     }

@@ -6,6 +6,7 @@ pub(crate) mod deploy_tokens;
 mod dial_stdio;
 mod discover;
 mod discover_slow;
+mod metadata;
 mod node_certificates;
 mod passwords;
 mod remote;

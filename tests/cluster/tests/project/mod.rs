@@ -10,7 +10,7 @@ mod first_month_slow;
 mod follow;
 mod follow_slow;
 mod fork_access;
-mod fork_isolation;
+pub(crate) mod fork_isolation;
 mod forks;
 mod forks_slow;
 mod history;

@@ -224,6 +224,7 @@ impl Caller {
         Some(StackScope {
             stack: Fork::rehearsed(stack).unwrap_or(stack).to_owned(),
             images: images.collect(),
+            allows_metadata: self.grant().allow.contains(&Allow::Metadata),
         })
     }
 

@@ -45,6 +45,7 @@ const NEW: u16 = 1 << 3;
 const IP_CT_DIR_ORIGINAL: u8 = 0;
 const IP_CT_DIR_REPLY: u8 = 1;
 const NTOH: u32 = 0;
+const TCP_ACK: u8 = 0x10;
 /// The connection's destination was translated (`IPS_DST_NAT`).
 const IPS_DST_NAT: u32 = 1 << 5;
 const FIB_RESULT_OIF: u32 = 1;
@@ -131,6 +132,8 @@ pub(crate) enum Expr {
     SourceIsElsewhere,
     ProtocolIs(u8),
     PortIs(PortField, u16),
+    /// Matches a TCP packet with the flag ACK, which the first packet of a connection lacks.
+    HasAck,
     /// Rewrites a port of a TCP or UDP packet, without connection tracking.
     SetPort {
         field: PortField,
@@ -253,6 +256,11 @@ impl Expr {
             Self::PortIs(field, port) => {
                 payload(batch, reg::R0, TRANSPORT_HEADER, *field as u32, 2);
                 equals(batch, &port.to_be_bytes());
+            }
+            Self::HasAck => {
+                payload(batch, reg::R0, TRANSPORT_HEADER, 13, 1);
+                mask(batch, &[TCP_ACK]);
+                equals(batch, &[TCP_ACK]);
             }
             Self::SetPort { field, to, is_tcp } => {
                 immediate(batch, &to.to_be_bytes());

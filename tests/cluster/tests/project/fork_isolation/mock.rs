@@ -16,12 +16,12 @@ use cluster_tests::{DEADLINE, Network};
 use nix::sched::{CloneFlags, setns};
 
 /// Answers HTTP on port 2525 and DNS on port 53, until it is dropped.
-pub(super) struct Mock {
+pub(crate) struct Mock {
     has_heard_fork: Arc<AtomicBool>,
 }
 
 impl Mock {
-    pub(super) fn start(network: &Network) -> Self {
+    pub(crate) fn start(network: &Network) -> Self {
         let namespace = File::open(format!("/run/netns/{}", network.name())).unwrap();
         let has_heard_fork = Arc::new(AtomicBool::new(false));
         let heard = has_heard_fork.clone();

@@ -1,6 +1,6 @@
 //! Nothing in a fork can change its source or reach the outside.
 
-mod mock;
+pub(crate) mod mock;
 mod mounts;
 mod networks;
 mod networks_slow;

@@ -150,8 +150,17 @@ impl Machines {
     }
 
     async fn join_all(&mut self) -> Result<()> {
-        let init = place(0);
+        // Docker does not encrypt either, and simulated nodes have no WireGuard.
+        let mut init = place(0);
+        init["Spec"]["EncryptionConfig"]["EncryptTraffic"] = false.into();
         self.nodes[0].engine.post("/swarm/init", &init).await?;
+        if matches!(self.side, Side::Shoal { .. }) {
+            // Otherwise `shoal status` fails. An earlier release refuses this, and does not need it.
+            let _ = self.nodes[0]
+                .engine
+                .post("/swarm/backups/disable", &json!({}))
+                .await;
+        }
         let swarm = self.nodes[0].engine.get("/swarm").await?;
         let managers = self.managers;
         for node in &mut self.nodes {

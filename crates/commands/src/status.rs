@@ -115,12 +115,6 @@ async fn of_swarm(api: &Client, stack: &str, shows_hints: bool) -> Result<(Vec<P
     let problems = problems?;
     let is_stale = problems.iter().any(|problem| problem.kind == "quorum_lost");
     let prefix = if is_stale { "Last known: " } else { "" };
-    if counts.volumes_without_backups > 0 && shows_hints {
-        output::note(format!(
-            "Hint: this cluster has {} and no backups. To set them up, see: shoal backup init --help",
-            plural(counts.volumes_without_backups, "volume")
-        ));
-    }
 
     let listed = problems
         .iter()

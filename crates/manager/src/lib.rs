@@ -66,7 +66,7 @@ mod volumes;
 pub use alerts::{DeliveryError, alert_headers, alert_receiver, test_alert};
 pub use backups::{
     BackupHealth, BackupStatus, Backups, Verification, backup_preview, backup_status,
-    backup_statuses, is_complete_point, is_retained, retained_notes,
+    backup_statuses, is_complete_point, is_retained, retained_notes, volumes_without_backups,
 };
 pub use certify::{
     check_token, default_certificate, end_backoff, issued_certificate, own_certificate_expiry,

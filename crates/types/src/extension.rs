@@ -117,6 +117,8 @@ extensions! {
         /// Docker's `ElectionTick` and `HeartbeatTick`, or 0 for the default. They are only shown.
         250 => raft_ticks: [u32; 2], level EXTENSIONS;
         280 => team: Box<crate::object::team::Team>, level LIFECYCLE;
+        /// A user has turned backups off before they were ever configured.
+        340 => declines_backups: bool, level EXTENSIONS;
     }
 
     /// Extension fields of a [`Node`](crate::object::Node).

@@ -213,7 +213,19 @@ impl Cluster {
     #[track_caller]
     pub fn init(&self, i: usize, flags: &[&str]) -> String {
         let addr = self.addr(i).to_string();
-        self.hosts[i].shoal(&[&["swarm", "init", "--advertise-addr", &addr], flags].concat())
+        let host = &self.hosts[i];
+        let mut args = [&["swarm", "init", "--advertise-addr", &addr], flags].concat();
+        if flags.contains(&"--force-new-cluster") {
+            return host.shoal(&args);
+        }
+
+        // The ports and the MTU of a test must not depend on whether its kernel has WireGuard.
+        if host.is_current() && !flags.iter().any(|flag| flag.starts_with("--encrypt")) {
+            args.push("--encrypt=false");
+        }
+        let output = host.shoal(&args);
+        host.decline_backups();
+        output
     }
 
     /// Fetches the join token for a role from host `via`.

@@ -60,7 +60,20 @@ impl Host {
         host.args.push("--local".to_owned());
         host.start();
         host.wait_networks();
+        host.decline_backups();
         host
+    }
+
+    /// Keeps a new cluster with volumes free of problems. Earlier releases cannot decline backups.
+    pub fn decline_backups(&self) {
+        if self.is_current() {
+            self.shoal(&["backup", "off"]);
+        }
+    }
+
+    /// Returns whether the host runs the program under test, and not a release or a wrapper.
+    pub(crate) fn is_current(&self) -> bool {
+        self.binary == binary()
     }
 
     /// Waits for the ingress network, which a node creates shortly after it is ready. If an

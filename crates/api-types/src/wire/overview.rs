@@ -179,7 +179,7 @@ object! {
         managers: u64 = "Managers";
         routes: u64 = "Routes";
         volumes: u64 = "Volumes";
-        /// The number of volumes that have a home, if backups have never been configured.
+        /// The number of volumes with data, if backups have been neither configured nor declined.
         volumes_without_backups: u64 = "VolumesWithoutBackups" omitempty;
         /// The access tokens that expire within 14 days; 0 if a stack or service is selected.
         expiring_tokens: u64 = "ExpiringTokens" omitempty;

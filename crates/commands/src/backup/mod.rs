@@ -44,7 +44,7 @@ pub(crate) enum BackupCommand {
     /// Show the state of all backups, or list the backups of one volume or project
     #[command(visible_alias = "list")]
     Ls(list::ListArgs),
-    /// Stop taking backups, and keep the existing ones
+    /// Stop taking backups and keep the existing ones, or decline to set them up
     Off,
     /// Remove backups from the target
     #[command(visible_alias = "remove")]
@@ -94,6 +94,10 @@ pub(crate) async fn run(session: &Session, command: BackupCommand) -> Result {
         BackupCommand::Exclude(args) => rules::set(api, args, false).await,
         BackupCommand::Include(args) => rules::set(api, args, true).await,
         BackupCommand::Init(args) => init::init(api, &args).await,
+        BackupCommand::Off if overview.target.is_empty() => {
+            api.disable_backups().await?;
+            output::line("Backups are declined. To turn them on later, run \"shoal backup init\".")
+        }
         _ if overview.target.is_empty() => Err(CliError::message(
             "the cluster has no backup target: run \"shoal backup init\"",
         )),

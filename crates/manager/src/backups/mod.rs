@@ -45,6 +45,9 @@ pub use self::{
     requests::Backups,
     retained::{is_retained, retained_notes},
     run_id::is_complete as is_complete_point,
-    status::{BackupHealth, BackupStatus, backup_preview, backup_status, backup_statuses},
+    status::{
+        BackupHealth, BackupStatus, backup_preview, backup_status, backup_statuses,
+        volumes_without_backups,
+    },
     verify::Verification,
 };

@@ -6,13 +6,13 @@ use futures_util::future::{BoxFuture, join_all};
 use shoal_raft_store::{Change, State};
 use shoal_types::{
     Id, NodeId,
-    object::{BackupConfig, BackupSettings, BackupState, CLUSTER_BACKUP, Kind, kind},
+    object::{BackupConfig, BackupSettings, BackupState, CLUSTER_BACKUP, Cluster, Kind, kind},
     wire::backup::{Action, Failure, FailureKind, Location, Outcome},
 };
 
 use super::{
     node, records, repository,
-    requests::{Backups, check_writable, config},
+    requests::{Backups, check_writable},
 };
 use crate::ControlError;
 
@@ -161,9 +161,16 @@ impl Backups {
         Box::pin(async move {
             self.lead().await?;
             let changes = |state: &State| -> Result<Vec<Change>, ControlError> {
+                let Some(config) = state.backup_config() else {
+                    let stored = state.cluster().ok_or(ControlError::NoCluster)?;
+                    let mut cluster = Box::new(Cluster::clone(stored));
+                    cluster.extensions.declines_backups = true;
+                    let version = stored.meta.version;
+                    return Ok(vec![Change::UpdateCluster { version, cluster }]);
+                };
                 let settings = BackupSettings {
                     is_enabled: false,
-                    ..config(state)?.body.clone()
+                    ..config.body.clone()
                 };
                 Ok(configure(state, &settings))
             };

@@ -74,6 +74,20 @@ pub fn backup_statuses(state: &State, now: Timestamp) -> Vec<BackupStatus> {
     subject::active_config(state).map_or_else(Vec::new, |_| backup_preview(state, now))
 }
 
+/// Returns the number of volumes that backups would save, until they are configured or declined.
+pub fn volumes_without_backups(state: &State) -> usize {
+    let cluster = state.cluster();
+    if state.backup_config().is_some() || cluster.is_some_and(|own| own.extensions.declines_backups)
+    {
+        return 0;
+    }
+
+    let subjects = state
+        .volumes()
+        .filter_map(|volume| subject::with_owner(state, &volume.name, &|_| None));
+    subjects.filter(|own| own.times != BackupTimes::Off).count()
+}
+
 /// Like [`backup_statuses`], but also lists what would be backed up while backups are off.
 pub fn backup_preview(state: &State, now: Timestamp) -> Vec<BackupStatus> {
     let is_active = subject::active_config(state).is_some();

@@ -4,12 +4,13 @@ use shoal_types::object::{CLUSTER_BACKUP, NodeState};
 
 use super::{
     findings::{Findings, node_name, quoted},
-    problem::ProblemKind,
+    problem::{Problem, ProblemKind},
     time::rounded,
 };
-use crate::{BackupHealth, BackupStatus, backup_statuses};
+use crate::{BackupHealth, BackupStatus, backup_statuses, volumes_without_backups};
 
 pub(super) fn check(findings: &mut Findings<'_>) {
+    check_choice(findings);
     check_rival(findings);
     check_programs(findings);
     if findings.state.is_importing() {
@@ -20,6 +21,19 @@ pub(super) fn check(findings: &mut Findings<'_>) {
     for status in backup_statuses(findings.state, findings.now) {
         check_repository(findings, &status);
     }
+}
+
+fn check_choice(findings: &mut Findings<'_>) {
+    let volumes = match volumes_without_backups(findings.state) {
+        0 => return,
+        1 => "1 volume".to_owned(),
+        count => format!("{count} volumes"),
+    };
+    let message = format!(
+        "has {volumes} and no backups. Set them up, or decline them with \"shoal backup off\""
+    );
+    let command = "shoal backup init --help".to_owned();
+    findings.add(ProblemKind::BackupsUnset, Problem::SWARM, &message, command);
 }
 
 fn check_repository(findings: &mut Findings<'_>, status: &BackupStatus) {

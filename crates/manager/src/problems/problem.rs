@@ -77,6 +77,7 @@ kinds! {
     BackupOverdue: "backup_overdue", "backup", critical false;
     BackupMaintenanceFailing: "backup_maintenance_failing", "backup", critical false;
     BackupPauseLong: "backup_pause_long", "backup", critical false;
+    BackupsUnset: "backups_unset", "swarm", critical false;
     DataUnsaved: "data_unsaved", "data", critical false;
     RestoreRunning: "restore_running", "stack", critical false;
     RestoreFailed: "restore_failed", "volume", critical false;

@@ -109,6 +109,7 @@ fn start_server() -> Servers {
     let nodes = || server.try_sh("shoal node ls").stdout;
     wait_for("the daemon", nodes, |nodes| nodes.contains("node1"));
     upload(image, "shoal import - busybox:1");
+    server.sh("shoal backup off");
     servers
 }
 

@@ -89,6 +89,7 @@ fn files_in_a_host_path_keep_their_server_after_the_service_has_moved() {
     let servers = Servers::new(2);
     let run = |line: &str| servers.try_sh(line).success(line);
     run("shoal node add --no-check --no-packages root@node1 root@node2");
+    run("shoal backup off");
     servers.server(0).sh("mkdir -p /srv/media");
     servers
         .server(1)

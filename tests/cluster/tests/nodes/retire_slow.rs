@@ -65,6 +65,7 @@ fn deploy(servers: &Servers) {
         servers,
         "shoal node add --no-check --no-packages root@node1 root@node2 root@node3",
     );
+    sh(servers, "shoal backup off");
     for (name, tar) in [
         ("busybox:1", busybox_tar(servers.home())),
         ("postgres:15", debian_tar("postgres")),

@@ -5,6 +5,7 @@ use std::{fs, os::unix::fs::PermissionsExt as _};
 use cluster_tests::{
     Host,
     line::{contains_all, create, load_busybox, refused, shoal, try_shoal},
+    wait_for,
 };
 
 /// Returns a host whose service `db` has written a file to the volume `data`.
@@ -91,4 +92,27 @@ fn invalid_backup_settings_are_refused_without_changing_any_files() {
         fs::read(host.path("project/Dockerfile")).unwrap(),
         b"FROM scratch"
     );
+}
+
+#[test]
+fn data_without_backups_is_a_problem_until_they_are_declined() {
+    let mut host = Host::new().unwrap().with_args(&["--local"]);
+    host.start();
+    load_busybox(&host);
+    contains_all(&shoal(&host, "status"), &["No problems"]);
+
+    let options = "--name db --mount source=data,target=/data --stop-grace-period 0s";
+    shoal(
+        &host,
+        &format!("service create -d {options} busybox:1 sleep 1000"),
+    );
+    let status = || try_shoal(&host, "status");
+    let listed = wait_for("the problem", status, |own| !own.status.success());
+    contains_all(
+        &listed.stdout,
+        &["1 volume and no backups", "shoal backup init"],
+    );
+
+    contains_all(&shoal(&host, "backup off"), &["declined"]);
+    wait_for("its end", status, |own| own.status.success());
 }

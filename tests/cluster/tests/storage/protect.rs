@@ -40,9 +40,7 @@ fn an_automatic_snapshot_preserves_files_that_a_deployment_deletes() {
     load_busybox(&host);
     shoal(&host, &project(&host, QUICK, ""));
     shoal(&host, "exec shop_db touch /data/rows");
-    let status = try_shoal(&host, "status");
-    contains_all(&status.stderr, &["1 volume and no backups"]);
-    contains_all(&status.success("status"), &["No problems"]);
+    contains_all(&shoal(&host, "status"), &["No problems"]);
 
     contains_all(
         &shoal(&host, &project(&host, QUICK, "x-protect: true")),

@@ -269,3 +269,18 @@ fn a_long_pause_is_reported_until_a_copy_ends_with_a_short_one() {
         assert_eq!(is_found, is_reported, "{seconds}s");
     }
 }
+
+#[test]
+fn data_is_listed_until_backups_are_configured_or_declined() {
+    let is_listed = |world: &mut World| world.keys().iter().any(|key| key == "backups_unset/swarm");
+    let mut empty = World::new(0, |_| {});
+    empty.decline_backups(false);
+    assert!(!is_listed(&mut empty));
+
+    let mut world = protected(|_| {});
+    assert!(!is_listed(&mut world));
+    world.decline_backups(false);
+    assert!(is_listed(&mut world));
+    enable_backups(&mut world);
+    assert!(!is_listed(&mut world));
+}

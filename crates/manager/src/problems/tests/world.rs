@@ -40,6 +40,7 @@ impl World {
         for change in testing::cluster_changes() {
             world.apply(change);
         }
+        world.decline_backups(true);
         for number in 1..=3 {
             let mut node = testing::node(number);
             node.manager = Some(ManagerStatus {
@@ -66,6 +67,13 @@ impl World {
         for change in self.state.apply(version, &command).unwrap().1 {
             self.tracker.observe(&change);
         }
+    }
+
+    pub(super) fn decline_backups(&mut self, declines: bool) {
+        let mut cluster = Box::new((**self.state.cluster().unwrap()).clone());
+        cluster.extensions.declines_backups = declines;
+        let version = cluster.meta.version;
+        self.apply(Change::UpdateCluster { version, cluster });
     }
 
     pub(super) fn service(&self) -> &Service {

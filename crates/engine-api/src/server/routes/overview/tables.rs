@@ -115,15 +115,8 @@ fn counts(scope: &Scope<'_>) -> wire::OverviewCounts {
             add(&mut total, Some(capacity(node)));
         }
     }
-    let state = scope.state;
-    if state.backup_config().is_none() && !scope.is_narrowed {
-        let with_home = state.volumes().filter(|volume| {
-            volume.body.home.is_some()
-                && !shoal_manager::projects::forks::is_in_fork(state, &volume.name)
-        });
-        counts.volumes_without_backups = with_home.count() as u64;
-    }
     if !scope.is_narrowed {
+        counts.volumes_without_backups = shoal_manager::volumes_without_backups(scope.state) as u64;
         let tokens = scope.state.list::<shoal_types::object::kind::Token>();
         counts.expiring_tokens = tokens
             .filter(|token| token.body.expires_soon(now()))

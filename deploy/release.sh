@@ -30,7 +30,7 @@ while [ $# -gt 0 ]; do
         shift
         ;;
     --url)
-        [[ $2 =~ ^https?://[A-Za-z0-9._~:/%+-]+$ ]] || die "invalid --url: expected https://HOST/PATH, without credentials or a query"
+        [[ $2 =~ ^https://[A-Za-z0-9._~:/%+-]+$ ]] || die "invalid --url: expected https://HOST/PATH, without credentials or a query"
         url=${2%/}
         shift
         ;;

@@ -4,6 +4,7 @@ set -eu
 
 # "deploy/release.sh --url" fills this in.
 OWN_RELEASE=''
+HOW_TO_PIN='append #sha256=DIGEST to the URL, with the output of "sha256sum SHA256SUMS" on a copy that you trust'
 
 usage() {
     cat <<'TEXT'
@@ -12,6 +13,8 @@ Downloads Shoal, verifies its checksum and installs it. Run a newer release's sc
   install.sh                    installs and starts the daemon; needs root and Linux
   install.sh --client           installs only the shoal command; the default on macOS
   install.sh --release SOURCE   uses the release at this URL or in this directory
+
+A URL may end with #sha256=DIGEST, the SHA-256 of the release's SHA256SUMS. An http:// URL must.
 
 Options for the daemon:
 
@@ -30,6 +33,7 @@ TEXT
 die() { echo "install: $*" >&2; exit 1; }
 say() { echo "install: $*"; }
 has() { command -v "$1" >/dev/null; }
+sha256() { if has sha256sum; then sha256sum; else shasum -a 256; fi | cut -d ' ' -f 1; }
 without_password() { sed 's|://[^/]*@|://|'; }
 
 parse_arguments() {
@@ -54,6 +58,15 @@ parse_arguments() {
     fi
     release=${release:-$OWN_RELEASE}
     [ -n "$release" ] || die "pass the URL or directory of a release with --release"
+    pinned=''
+    case $release in
+    *://*'#'*)
+        pinned=$(printf '%s\n' "${release#*#}" | tr A-F a-f | sed -n 's/^sha256=\([0-9a-f]\{64\}\)$/\1/p')
+        [ -n "$pinned" ] || die "invalid --release: expected #sha256= and 64 hexadecimal digits after the URL"
+        release=${release%%#*}
+        ;;
+    http://*) die "plain HTTP does not authenticate a release: use https://, or $HOW_TO_PIN" ;;
+    esac
     release=${release%/}
     shown=$(printf '%s\n' "$release" | without_password)
 }
@@ -71,6 +84,17 @@ detect_platform() {
     esac
 }
 
+# fetch_with_wget NAME OPTIONS...: wget follows a redirect to HTTP, and BusyBox's may accept any certificate.
+fetch_with_wget() {
+    file=$1
+    shift
+    wget "$@" -S -O "$work/$file" "$release/$file" 2>"$work/errors" ||
+        { grep -v '^  ' "$work/errors" | without_password >&2; return 1; }
+    if [ -z "$pinned" ] && grep -qiE '^ *location: *(http|ftp):|validation not implemented' "$work/errors"; then
+        die "wget has not authenticated $shown/$file. Nothing was changed. Install curl, or $HOW_TO_PIN"
+    fi
+}
+
 # Copies a file of the release to $work.
 fetch() {
     case $release in
@@ -80,11 +104,10 @@ fetch() {
             curl --fail --silent --show-error --location --proto-redir "=https,${release%%:*}" --retry 2 \
                 --connect-timeout 30 --speed-time 30 --speed-limit 1 --output "$work/$1" "$release/$1"
         elif wget --version >/dev/null 2>&1; then
-            wget -nv -T 30 -t 3 -O "$work/$1" "$release/$1" 2>"$work/errors" ||
-                { without_password <"$work/errors" >&2; false; }
+            fetch_with_wget "$1" -nv -T 30 -t 3
         elif has wget; then
             # This is BusyBox's wget. Debian's build of it crashes on -T.
-            wget -q -O "$work/$1" "$release/$1"
+            fetch_with_wget "$1" -q
         else
             die "downloading needs curl or wget"
         fi
@@ -97,6 +120,8 @@ fetch() {
 # fetch_verified SUFFIX: gets this platform's file with that suffix, and sets $name.
 fetch_verified() {
     fetch SHA256SUMS
+    [ -z "$pinned" ] || [ "$(sha256 <"$work/SHA256SUMS")" = "$pinned" ] ||
+        die "$shown/SHA256SUMS does not match the digest in --release. Nothing was changed"
     line=$(grep -E "^[0-9a-f]{64} [ *]shoal-[0-9][0-9A-Za-z.+-]*-$platform$1\$" "$work/SHA256SUMS" | grep -v -e -client-) ||
         die "$shown/SHA256SUMS lists no program for $platform. Nothing was changed"
     [ "$(echo "$line" | wc -l)" -eq 1 ] || die "$shown/SHA256SUMS lists several versions; keep each release in its own directory"
@@ -104,8 +129,7 @@ fetch_verified() {
 
     say "getting $shown/$name"
     fetch "$name"
-    if has sha256sum; then sum=$(sha256sum <"$work/$name"); else sum=$(shasum -a 256 <"$work/$name"); fi
-    [ "${sum%% *}" = "${line%% *}" ] ||
+    [ "$(sha256 <"$work/$name")" = "${line%% *}" ] ||
         die "$name is damaged: it does not match its checksum in SHA256SUMS. Nothing was changed. Try again, or use another copy of the release"
 }
 
@@ -133,7 +157,7 @@ install_client() {
     for old in "$bin"/shoal-linux-*; do
         [ ! -e "$old" ] || say "remove $old, or \"shoal node add\" installs it instead of this release"
     done
-    [ "$release" = "$OWN_RELEASE" ] || flags=" --release $shown"
+    [ "$release" = "$OWN_RELEASE" ] || flags=" --release $shown${pinned:+#sha256=$pinned}"
     say "next, run: shoal node add$flags root@SERVER"
 }
 

@@ -36,18 +36,47 @@ fn publish(servers: &Servers) -> String {
     url
 }
 
+/// Appends the digest of the server's current checksums to `url`.
+fn pinned(servers: &Servers, url: &str) -> String {
+    let sum = servers.server(0).sh("sha256sum /var/www/SHA256SUMS");
+    format!("{url}#sha256={}", &sum[..64])
+}
+
+#[test]
+fn plain_http_installs_nothing_without_the_digest_of_the_checksums() {
+    let servers = Servers::new(1);
+    let (server, url) = (servers.server(0), publish(&servers));
+    let genuine = pinned(&servers, &url);
+    server.sh(
+        "cd /var/www; for file in shoal-*; do echo >>$file; done; sha256sum shoal-* >SHA256SUMS",
+    );
+
+    for (release, error) in [
+        (&url, "plain HTTP does not authenticate"),
+        (&genuine, "does not match the digest"),
+        (&format!("{url}#sha256="), "64 hexadecimal digits"),
+    ] {
+        let install = format!("sh /var/www/install.sh --client --release {release}");
+        refused(&server.try_sh(&install), error);
+        let add = servers.try_shoal(&["node", "add", "--release", release, "root@node1"]);
+        refused(&add, error);
+        assert_eq!(installed_files(server), "");
+    }
+}
+
 #[test]
 fn the_installer_accepts_both_remote_and_local_releases() {
     let servers = Servers::new(1);
     let (server, url) = (servers.server(0), publish(&servers));
 
-    let piped = format!("curl -f {url}/install.sh | sh -s -- --release {url}/ --no-start");
+    let release = pinned(&servers, &format!("{url}/"));
+    let piped = format!("curl -f {url}/install.sh | sh -s -- --release {release} --no-start");
     let output = server.sh(&piped);
     assert!(output.contains("installing with --no-start"), "{output}");
 
     server.sh(&format!(
         "mkdir /tmp/applets && busybox --install -s /tmp/applets &&
-        PATH=/tmp/applets /tmp/applets/sh /var/www/install.sh --client --release {url} &&
+        PATH=/tmp/applets /tmp/applets/sh /var/www/install.sh --client --release {release} &&
         rm /usr/local/bin/shoal"
     ));
 
@@ -71,6 +100,7 @@ fn nothing_is_installed_if_the_downloaded_release_is_damaged_or_incomplete() {
         ),
     ] {
         server.sh(&format!("cd /var/www; {fault}"));
+        let url = pinned(&servers, &url);
         for mode in ["--client", "--any-init"] {
             let install = format!("sh /var/www/install.sh --release {url} {mode}");
             refused(&server.try_sh(&install), from_installer);

@@ -19,7 +19,8 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(super) enum Release {
     Directory(PathBuf),
-    Web(Url),
+    /// The digest is that of the checksums, which the user has obtained another way.
+    Web(Url, Option<Digest>),
 }
 
 impl Release {
@@ -28,22 +29,53 @@ impl Release {
             return Ok(Self::Directory(location.into()));
         }
         match Url::parse(location) {
-            Ok(url) if matches!(url.scheme(), "http" | "https") => Ok(Self::Web(url)),
+            Ok(url) if matches!(url.scheme(), "http" | "https") => Self::web(url),
             _ => Err(CliError::message(
                 "invalid --release: expected a directory, or a URL that starts with https:// or http://",
             )),
         }
     }
 
+    fn web(mut url: Url) -> Result<Self> {
+        let parse = |text: &str| {
+            let hex = text.strip_prefix("sha256=");
+            let digest = hex.and_then(|hex| format!("sha256:{}", hex.to_lowercase()).parse().ok());
+            digest.ok_or_else(|| {
+                CliError::message(
+                    "invalid --release: expected #sha256= and 64 hexadecimal digits after the URL",
+                )
+            })
+        };
+        let pinned = url.fragment().map(parse).transpose()?;
+        if pinned.is_none() && url.scheme() == "http" {
+            return Err(CliError::message(format!(
+                "plain HTTP does not authenticate a release: use https://, or append #sha256=DIGEST to the URL, \
+                 with the output of \"sha256sum {CHECKSUMS}\" on a copy that you trust"
+            )));
+        }
+
+        url.set_fragment(None);
+        Ok(Self::Web(url, pinned))
+    }
+
     pub(super) async fn has(&self, name: &str) -> Result<bool> {
+        Ok(checksum(&self.checksums().await?, name).is_some())
+    }
+
+    async fn checksums(&self) -> Result<String> {
         let sums = self.read(CHECKSUMS, MAX_CHECKSUMS_MIB).await?;
-        Ok(checksum(&String::from_utf8_lossy(&sums), name).is_some())
+        if matches!(self, Self::Web(_, Some(pinned)) if *pinned != Digest::of(&sums)) {
+            return Err(CliError::message(format!(
+                "{} does not match the digest in --release. No server was changed",
+                self.describe(CHECKSUMS)
+            )));
+        }
+        Ok(String::from_utf8_lossy(&sums).into_owned())
     }
 
     /// Returns the contents of the file `name`, if they match the release's checksum.
     pub(super) async fn verified(&self, name: &str) -> Result<Vec<u8>> {
-        let sums = self.read(CHECKSUMS, MAX_CHECKSUMS_MIB).await?;
-        let sums = String::from_utf8_lossy(&sums);
+        let sums = self.checksums().await?;
         let Some(expected) = checksum(&sums, name) else {
             return Err(CliError::message(format!(
                 "{} does not list {name}. Pass a release with this client's version and the server's architecture to --release",
@@ -51,7 +83,7 @@ impl Release {
             )));
         };
 
-        if matches!(self, Self::Web(_)) {
+        if matches!(self, Self::Web(..)) {
             output::note(format!("Downloading {}", self.describe(name)));
         }
         let bytes = self.read(name, MAX_FILE_MIB).await?;
@@ -75,7 +107,7 @@ impl Release {
                 let bytes = fits.then(|| fs::read(&path)).transpose();
                 bytes.map_err(CliError::path(&path))?
             }
-            Self::Web(base) => download(file_url(base, name), limit).await.map_err(|error| {
+            Self::Web(base, _) => download(file_url(base, name), limit).await.map_err(|error| {
                 CliError::message(format!(
                     "failed to download {}: {}. Try again, or pass another URL or a directory to --release",
                     self.describe(name),
@@ -94,7 +126,7 @@ impl Release {
     fn describe(&self, name: &str) -> String {
         match self {
             Self::Directory(directory) => directory.join(name).display().to_string(),
-            Self::Web(base) => base.origin().ascii_serialization() + file_url(base, name).path(),
+            Self::Web(base, _) => base.origin().ascii_serialization() + file_url(base, name).path(),
         }
     }
 }
@@ -157,6 +189,24 @@ mod tests {
     fn messages_omit_the_credentials_of_a_url() {
         let release = Release::at("https://me:secret@mirror.test/v1/?token=secret").unwrap();
         assert_eq!(release.describe("file"), "https://mirror.test/v1/file");
+    }
+
+    #[test]
+    fn plain_http_needs_the_digest_of_the_checksums() {
+        let digest = "A".repeat(64);
+        assert!(Release::at(&format!("http://mirror.test/v1#sha256={digest}")).is_ok());
+        for end in [
+            "",
+            "#",
+            "#sha256=",
+            "#sha256=abc",
+            &format!("#md5={digest}"),
+        ] {
+            assert!(
+                Release::at(&format!("HTTP://mirror.test/v1{end}")).is_err(),
+                "{end}"
+            );
+        }
     }
 
     #[test]

@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
-use shoal_types::wire::backup::{Action, Failure, Outcome, Progress, Request, Source};
+use sha2::{Digest as _, Sha256};
+use shoal_types::wire::backup::{Action, Failure, Outcome, Progress, Request};
 use tokio::{sync::watch, time};
 use tracing::Instrument as _;
 
@@ -20,8 +21,13 @@ type Finished = Result<Outcome, Failure>;
 /// The jobs that have a run ID, until their result is reported or they are abandoned.
 pub(super) struct Jobs(Mutex<Vec<Entry>>);
 
+/// An entry outlasts its job, so it must not have the request's credentials.
 struct Entry {
-    request: Request,
+    /// The SHA-256 of the request.
+    digest: [u8; 32],
+    /// The volumes of an upload.
+    uploaded: Vec<String>,
+    is_backup: bool,
     progress: watch::Receiver<Progress>,
     /// Each attached stream has a receiver.
     result: watch::Sender<Option<Finished>>,
@@ -57,21 +63,24 @@ impl Jobs {
         request: &Request,
         start: impl FnOnce(watch::Sender<Progress>) -> BoxFuture<'static, Finished>,
     ) -> Job {
+        let text = serde_json::to_vec(request).expect("a request has no map");
+        let digest: [u8; 32] = Sha256::digest(text).into();
         let mut entries = self.0.lock();
-        if let Some(entry) = entries.iter().find(|entry| entry.request == *request) {
+        if let Some(entry) = entries.iter().find(|entry| entry.digest == digest) {
             let (progress, result) = (entry.progress.clone(), entry.result.subscribe());
             return Job { progress, result };
         }
 
         // The result of an upload remains until the next one of its volumes, because a new leader
         // needs it for as long as the project's other homes are uploading.
-        let own = uploaded(request);
-        let is_upload = !own.is_empty();
-        entries.retain(|entry| {
-            uploaded(&entry.request)
-                .iter()
-                .all(|old| own.iter().all(|new| new.volume != old.volume))
-        });
+        let uploaded: Vec<String> = match &request.action {
+            Action::Upload { volumes, .. } => {
+                volumes.iter().map(|own| own.volume.clone()).collect()
+            }
+            _ => Vec::new(),
+        };
+        let is_upload = !uploaded.is_empty();
+        entries.retain(|entry| entry.uploaded.iter().all(|old| !uploaded.contains(old)));
 
         let (reporter, progress) = watch::channel(Progress::default());
         let (finished, result) = watch::channel(None);
@@ -83,7 +92,12 @@ impl Jobs {
         };
         if !grace.is_zero() {
             entries.push(Entry {
-                request: request.clone(),
+                digest,
+                uploaded,
+                is_backup: matches!(
+                    request.action,
+                    Action::Backup { .. } | Action::Upload { .. }
+                ),
                 progress: progress.clone(),
                 result: finished.clone(),
             });
@@ -111,12 +125,9 @@ impl Jobs {
     /// Forgets a finished job, so that a retry of its request runs again. A backup's result
     /// remains, because the leader may fail before it commits it. A retry has another run ID.
     pub(super) fn reported(&self, job: &Job) {
-        self.0.lock().retain(|entry| {
-            matches!(
-                entry.request.action,
-                Action::Backup { .. } | Action::Upload { .. }
-            ) || !entry.progress.same_channel(&job.progress)
-        });
+        self.0
+            .lock()
+            .retain(|entry| entry.is_backup || !entry.progress.same_channel(&job.progress));
     }
 }
 
@@ -133,13 +144,6 @@ async fn abandoned(result: &watch::Sender<Option<Finished>>, grace: Duration) {
         if time::timeout(grace, attached).await.is_err() {
             return;
         }
-    }
-}
-
-fn uploaded(request: &Request) -> &[Source] {
-    match &request.action {
-        Action::Upload { volumes, .. } => volumes,
-        _ => &[],
     }
 }
 

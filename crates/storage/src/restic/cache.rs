@@ -6,6 +6,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use parking_lot::Mutex;
+use sha2::{Digest as _, Sha256};
 use shoal_types::wire::backup::{Repository, Target};
 use tokio::time::Instant;
 
@@ -18,7 +19,8 @@ pub(super) static CACHE: Mutex<Cache> = Mutex::new(Cache::new());
 pub(super) struct Cache {
     /// By the target's address and the repository's path.
     entries: BTreeMap<(String, String), Entry>,
-    last_backup: Option<(Target, Instant)>,
+    /// The digest of the target, whose credentials must not outlast the backup.
+    last_backup: Option<([u8; 32], Instant)>,
 }
 
 #[derive(Default)]
@@ -31,6 +33,10 @@ struct Entry {
 
 fn location(repository: &Repository) -> (String, String) {
     (repository.target.address.clone(), repository.path.clone())
+}
+
+fn digest(target: &Target) -> [u8; 32] {
+    Sha256::digest(serde_json::to_vec(target).expect("a target has only text")).into()
 }
 
 impl Cache {
@@ -63,7 +69,7 @@ impl Cache {
 
     /// Records a successful backup, or a failure to write.
     pub(super) fn record(&mut self, repository: &Repository, is_success: bool, now: Instant) {
-        self.last_backup = is_success.then(|| (repository.target.clone(), now));
+        self.last_backup = is_success.then(|| (digest(&repository.target), now));
         if let Some(entry) = self.entries.get_mut(&location(repository)) {
             (entry.has_failed, entry.saved_at) = (!is_success, Some(now));
         }
@@ -76,7 +82,7 @@ impl Cache {
         let entry = self.entries.get(&location(repository));
         self.last_backup
             .as_ref()
-            .is_some_and(|(target, at)| *target == repository.target && is_recent(*at))
+            .is_some_and(|(target, at)| *target == digest(&repository.target) && is_recent(*at))
             && entry
                 .is_some_and(|entry| !entry.has_failed && !entry.saved_at.is_some_and(is_recent))
     }
@@ -101,6 +107,10 @@ mod tests {
         cache.set_key(&second, "0123abcd");
         assert!(cache.is_writable(&second, now));
         assert!(!cache.is_writable(&second, now + WRITABLE_FOR));
+
+        let mut other = second.clone();
+        other.target.secret.0.push('x');
+        assert!(!cache.is_writable(&other, now));
 
         cache.record(&second, false, now);
         let now = now + WRITABLE_FOR;

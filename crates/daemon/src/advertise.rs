@@ -81,7 +81,9 @@ pub(crate) fn is_local(ip: IpAddr) -> bool {
 
 /// Whether `ip` is neither local nor a public address, which may be behind NAT.
 pub(crate) fn is_lost(ip: IpAddr) -> bool {
-    !is_public(ip) && !is_local(ip)
+    // A lack of descriptors says nothing about the address.
+    !is_public(ip)
+        && UdpSocket::bind((ip, 0)).is_err_and(|error| !crate::self_check::is_shortage(&error))
 }
 
 fn not_local(flag: &'static str, ip: IpAddr) -> AddressError {

@@ -27,6 +27,7 @@ mod member;
 mod membership;
 mod node;
 mod overlay_pool;
+mod panics;
 mod pidfile;
 mod purge;
 mod record;
@@ -86,6 +87,7 @@ use self::{
     logging::Logging,
     membership::SwarmMembership,
     node::Node,
+    panics::ExitOnPanic,
     pidfile::Pidfile,
     reload::Reloader,
 };
@@ -107,9 +109,12 @@ pub fn run(config: Config, reload: Reload) -> Result<()> {
     if provider.install_default().is_err() {
         bail!("failed to install the TLS provider: another one is already installed");
     }
+    let exit_on_panic = ExitOnPanic::install(log.clone());
     let runtime = executor::start().context("failed to start the async runtime")?;
     // The future is boxed to avoid compiling it once for each kind of runtime.
     let result = runtime.block_on(serve(config, reload, logging).boxed_local());
+    // The runtime cancels its tasks, so those that wait for another may panic.
+    drop(exit_on_panic);
     // A hung name server or file system can block a thread forever. It is safe not to wait, because the files on disk are
     // always consistent.
     runtime.shutdown_timeout(BLOCKING_WORK_TIMEOUT);

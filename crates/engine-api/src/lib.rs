@@ -18,6 +18,7 @@ pub mod swarm;
 
 pub use node_info::NodeInfo;
 pub use server::{
-    Api, Backend, Listener, NodeRegistries, Peer, RoutedPage, serve, serve_stream, serve_tokens,
+    Api, Backend, Listener, NodeRegistries, Peer, RoutedPage, is_serving_client, serve,
+    serve_stream, serve_tokens,
 };
 use shoal_api_types::wire;

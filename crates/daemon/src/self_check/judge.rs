@@ -121,9 +121,12 @@ impl Judge {
             } else {
                 2
             };
-            let text = format!(
-                "cannot be written to: {error}. Repair the file system, and reboot the node"
-            );
+            let advice = if super::is_shortage(error) {
+                "The node recovers when that shortage ends"
+            } else {
+                "Repair the file system, and reboot the node"
+            };
+            let text = format!("cannot be written to: {error}. {advice}");
             self.note(FaultKind::Unwritable, path, rounds, &text);
         }
 
@@ -306,6 +309,16 @@ mod tests {
             found(|disk| disk.error = Some(ErrorKind::ReadOnlyFilesystem.into())),
             [Unwritable]
         );
+    }
+
+    #[test]
+    fn a_lack_of_descriptors_needs_no_repair() {
+        let mut judge = Judge::default();
+        after(&mut judge, 3, |round| {
+            round.disks[0].error = Some(io::Error::from_raw_os_error(nix::libc::EMFILE));
+        });
+        assert!(judge.faults()[0].message.contains("recovers"));
+        assert_eq!(after(&mut judge, 3, |_| {}), []);
     }
 
     #[test]

@@ -48,6 +48,15 @@ pub(crate) async fn run(agent: Agent, data_root: PathBuf, exec_root: PathBuf) {
     }
 }
 
+/// Returns whether an operation failed for lack of descriptors or memory, which may pass.
+pub(crate) fn is_shortage(error: &std::io::Error) -> bool {
+    use nix::libc::{EMFILE, ENFILE, ENOBUFS, ENOMEM};
+    matches!(
+        error.raw_os_error(),
+        Some(EMFILE | ENFILE | ENOBUFS | ENOMEM)
+    )
+}
+
 /// Tells the other managers why this daemon exits. They would take it for an ordinary restart.
 pub(crate) async fn report_storage_failure(node: &Node, reason: &str) {
     const POLL: Duration = Duration::from_millis(500);

@@ -109,7 +109,8 @@ async fn accept<L: Listener>(
                     let (stop, close) = (stop.clone(), slot.close.clone());
                     connections.spawn(async move {
                         // Only idle and unauthenticated connections are cancelled.
-                        close.run_until_cancelled(connection(io, api, stop, Some(slot))).await;
+                        let serving = SERVES_CLIENT.scope((), connection(io, api, stop, Some(slot)));
+                        close.run_until_cancelled(serving).await;
                     });
                 }
                 Err(error) => {
@@ -128,7 +129,17 @@ pub async fn serve_stream<Io>(api: Api, stream: Io)
 where
     Io: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
-    connection(stream, api, CancellationToken::new(), None).await;
+    let serving = connection(stream, api, CancellationToken::new(), None);
+    SERVES_CLIENT.scope((), serving).await;
+}
+
+tokio::task_local! {
+    static SERVES_CLIENT: ();
+}
+
+/// Returns whether the calling task serves one connection, so that nothing else depends on it.
+pub fn is_serving_client() -> bool {
+    SERVES_CLIENT.try_with(|()| ()).is_ok()
 }
 
 async fn connection<Io>(io: Io, api: Api, stop: CancellationToken, slot: Option<Arc<Connection>>)
@@ -219,7 +230,7 @@ impl RoutedPage {
         });
         let connection = hyper::server::conn::http1::Builder::new()
             .serve_connection(TokioIo::new(stream), service);
-        if let Err(error) = connection.with_upgrades().await {
+        if let Err(error) = SERVES_CLIENT.scope((), connection.with_upgrades()).await {
             tracing::debug!(%error, "a connection to the web page closed early");
         }
     }

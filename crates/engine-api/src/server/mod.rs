@@ -36,6 +36,6 @@ pub use self::{
     access::audit::Peer,
     api::Api,
     backend::Backend,
-    listen::{Listener, RoutedPage, serve, serve_stream, serve_tokens},
+    listen::{Listener, RoutedPage, is_serving_client, serve, serve_stream, serve_tokens},
     routes::updates::NodeRegistries,
 };

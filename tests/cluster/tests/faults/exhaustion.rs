@@ -89,6 +89,29 @@ impl Drop for Few {
 }
 
 #[test]
+fn a_daemon_without_threads_exits_and_the_next_one_adopts_its_tasks() {
+    let mut host = Host::local();
+    create(&host, "web", &[]);
+    let pids = host.wait_running("web", 1);
+    let mut cgroups = host.parent_cgroups().into_iter();
+    let cgroup = cgroups.find(|cgroup| cgroup.join("pids.max").exists());
+
+    let few = Few::holding(&cgroup.unwrap(), host.daemon_pid());
+    let status = || fs::read_to_string(format!("/proc/{}/status", host.daemon_pid())).unwrap();
+    wait_for("the daemon's exit", status, |status| {
+        status.contains("zombie")
+    });
+    assert!(host.log().contains("exiting after a panic"));
+    host.kill_daemon();
+    drop(few);
+
+    host.start();
+    assert_eq!(host.wait_running("web", 1), pids);
+    host.shoal(&["service", "scale", "--detach", "web=2"]);
+    host.wait_running("web", 2);
+}
+
+#[test]
 fn raising_the_pid_limit_allows_blocked_tasks_to_start() {
     let host = Host::local();
     host.warm_up();

@@ -464,10 +464,13 @@ pub(crate) fn compare_output(recorder: &Recorder, lines: &[&str]) {
         // Docker sets the values of pages off with tabs.
         let words = |line: &str| line.split_whitespace().collect::<Vec<_>>().join(" ");
         let lines: Vec<String> = out.trim_end().lines().map(words).collect();
+        // Docker does not say that a list covers one node of several.
+        let errors = text(&output.stderr);
+        let errors = errors.lines().filter(|line| !line.starts_with("Only the "));
         (
             output.status.code(),
             lines.join("\n"),
-            text(&output.stderr).trim().to_owned(),
+            errors.collect::<Vec<_>>().join("\n").trim().to_owned(),
         )
     };
     let mut differences = Vec::new();

@@ -23,9 +23,9 @@ pub(crate) struct AuditArgs {
     /// Show entries since a timestamp (e.g. "2026-01-02T13:23:37Z") or a duration ago (e.g. "42m")
     #[arg(long, value_name = "string", default_value = "")]
     since: String,
-    /// Number of entries to show from the end of the log, at most 10000
-    #[arg(short = 'n', long, value_name = "int", default_value_t = 100, value_parser = clap::value_parser!(u16).range(1..=10_000))]
-    tail: u16,
+    /// Number of entries to show from the end of the log, at most 10000 (default: 100, or 10000 with --since)
+    #[arg(short = 'n', long, value_name = "int", value_parser = clap::value_parser!(u16).range(1..=i64::from(MAX_TAIL)))]
+    tail: Option<u16>,
     /// Show entries before a timestamp or a duration ago
     #[arg(long, value_name = "string", default_value = "")]
     until: String,
@@ -33,6 +33,10 @@ pub(crate) struct AuditArgs {
     #[arg(value_name = "NODE")]
     node: Option<String>,
 }
+
+const DEFAULT_TAIL: u16 = 100;
+/// The most entries that a manager returns.
+const MAX_TAIL: u16 = 10_000;
 
 const COLUMNS: Columns = Columns {
     kind: "*formatter.auditContext",
@@ -55,8 +59,15 @@ pub(crate) async fn run(session: &Session, args: AuditArgs) -> Result {
 
     let (api, since, until) = (&session.api, range.since(), range.until());
     let filters = opts::filters(&args.filter);
+    let default = if args.since.is_empty() {
+        DEFAULT_TAIL
+    } else {
+        MAX_TAIL
+    };
+    let tail = args.tail.unwrap_or(default);
     let read = |node: &str| {
-        let call = api.audit(node, args.tail).filters(&filters);
+        // One more entry shows whether there are older ones.
+        let call = api.audit(node, MAX_TAIL.min(tail + 1)).filters(&filters);
         call.query("since", &since)
             .query("until", &until)
             .into_future()
@@ -86,9 +97,18 @@ pub(crate) async fn run(session: &Session, args: AuditArgs) -> Result {
         }
     }
     entries.sort_by_key(|entry| entry.time);
-    let older = entries.len().saturating_sub(args.tail.into());
+    let older = entries.len().saturating_sub(tail.into());
     let rows: Vec<Row> = entries.iter().skip(older).map(row).collect();
     table::print(&args.format, false, &COLUMNS, &rows)?;
+    if entries.len() >= MAX_TAIL.into() && tail == MAX_TAIL {
+        output::note(format!(
+            "Only the newest {tail} entries. For older ones, add --until with the first entry's time"
+        ));
+    } else if older > 0 && args.tail.is_none() {
+        output::note(format!(
+            "Only the newest {tail} entries. For more, use --since or --tail"
+        ));
+    }
     if missing.is_empty() {
         return Ok(());
     }

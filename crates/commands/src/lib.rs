@@ -41,6 +41,7 @@ mod names;
 mod network;
 mod node;
 mod object;
+mod one_node;
 pub mod opts;
 pub mod output;
 mod platform;

@@ -146,7 +146,14 @@ pub(crate) async fn run(session: &Session, command: VolumeCommand) -> Result {
             cluster: true,
             args,
         } => cluster::ls(session, &args).await,
-        VolumeCommand::Ls { args, .. } => ls(session, &args).await,
+        VolumeCommand::Ls { args, .. } => {
+            ls(session, &args).await?;
+            if !args.quiet && args.format.is_empty() {
+                let advice = "For all nodes, see: shoal volume ls --cluster";
+                crate::one_node::note(api, "the volumes", advice).await;
+            }
+            Ok(())
+        }
         VolumeCommand::Merge(args) => Box::pin(merge::run(api, &args)).await,
         VolumeCommand::Restore(args) => {
             support::explained(api, Box::pin(restore::run(api, &args)).await).await

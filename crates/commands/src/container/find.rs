@@ -29,6 +29,22 @@ pub(super) async fn or_task<T: Send + 'static>(
     Ok(call(&container).await?)
 }
 
+/// Says that the output for the service `name` is that of one task, if it has several. Unlike the note
+/// on a terminal, this one reaches scripts and files, whose readers would take the part for the whole.
+pub(super) async fn note_other_tasks(api: &Client, name: &str, command: &str) {
+    let filters = Filters::default()
+        .with("service", name)
+        .with("desired-state", "running");
+    if let Ok(tasks) = api.tasks(&filters).await
+        && tasks.len() > 1
+    {
+        output::note(format!(
+            "Only one of the {} tasks of {name}. For all, see: shoal {command} {name}",
+            tasks.len()
+        ));
+    }
+}
+
 /// Returns the ID of a task's running container, or else of its newest one.
 async fn task(api: &Client, name: &str) -> Result<Option<String>> {
     let containers = api.containers(true).await?;

@@ -75,6 +75,11 @@ pub(super) async fn ls(session: &Session, args: &PsArgs) -> Result {
         .flag("size", args.size || format.contains(".Size"))
         .filters(&opts::filters(&args.list.filter))
         .await?;
+    // Scripts repeat the other forms, and would pay for the second request.
+    if !args.list.quiet && args.list.format.is_empty() {
+        let advice = "For all nodes, see: shoal service ps SERVICE";
+        crate::one_node::note(&session.api, "the containers", advice).await;
+    }
     let now = Timestamp::now();
     let rows: Vec<Row> = containers
         .iter()

@@ -1,6 +1,9 @@
 //! `shoal logs`.
 
-use std::io::{self, IsTerminal as _};
+use std::{
+    io::{self, IsTerminal as _},
+    sync::atomic::{AtomicBool, Ordering},
+};
 
 use clap::Args;
 use shoal_api_types::client::LogOptions;
@@ -54,10 +57,15 @@ pub(super) async fn logs(session: &Session, args: &LogsArgs) -> Result {
         until: range.until(),
         tail: args.tail.clone(),
     };
+    let is_task = AtomicBool::new(false);
     let logs = find::or_task(api, &args.container, |container| {
+        is_task.store(container != args.container, Ordering::Relaxed);
         api.container_logs(container, &options)
     })
     .await?;
+    if is_task.into_inner() {
+        find::note_other_tasks(api, &args.container, "service logs").await;
+    }
     Output::new(logs.is_multiplexed())?
         .copy(logs.into_bytes())
         .await

@@ -114,6 +114,13 @@ pub(super) async fn stats(session: &Session, args: &StatsArgs) -> Result {
             .collect();
         table::fitted(&format, false, &TASK_COLUMNS, &rows, width)
     };
+    if args.containers.is_empty() {
+        let advice = "For all nodes, name a service, or see: shoal top";
+        crate::one_node::note(api, "the containers", advice).await;
+    } else if !is_listed && !format.is_empty() {
+        let note = |name| find::note_other_tasks(api, name, "stats --all");
+        join_all(args.containers.iter().map(String::as_str).map(note)).await;
+    }
     let (mut names, mut tasks) = (args.containers.clone(), None);
     if is_listed {
         (names, tasks) = list(api, services.as_mut(), args.all).await?;

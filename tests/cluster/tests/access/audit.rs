@@ -132,3 +132,26 @@ fn the_audit_logs_of_all_managers_are_merged() {
     cluster.host_mut(lost).start();
     cluster.wait_ready(lost, 3);
 }
+
+#[test]
+fn a_period_is_listed_whole_and_a_shortened_list_says_so() {
+    let host = manager();
+    for number in 0..101 {
+        host.api(
+            "POST",
+            "/configs/create",
+            Some(&json!({"Name": format!("c{number}"), "Data": "eA=="})),
+        );
+    }
+
+    let list = |options: &str| {
+        let output = try_shoal(&host, &format!("{AUDIT} --filter object=c{options}"));
+        (
+            output.stdout.lines().count(),
+            output.stderr.contains("Only the newest"),
+        )
+    };
+    assert_eq!(list(" --since 1d"), (101, false));
+    assert_eq!(list(""), (100, true));
+    assert_eq!(list(" --tail 5"), (5, false));
+}

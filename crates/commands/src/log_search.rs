@@ -10,6 +10,7 @@ use shoal_api_types::{
     wire::LogEntry,
 };
 use shoal_project::text::printable;
+use shoal_types::wire::FoundLine;
 use tokio::time::{Instant, sleep};
 
 use crate::{
@@ -164,6 +165,12 @@ impl Printer<'_> {
     }
 
     fn line(&mut self, entry: &LogEntry, is_terminal: bool, out: &mut String) -> Result {
+        // It is not the task's output, and matches no pattern.
+        if entry.stderr && entry.text == FoundLine::DROPPED {
+            output::write(std::mem::take(out))?;
+            output::note(format!("{}{}", (self.format.prefix)(entry), entry.text));
+            return Ok(());
+        }
         if self.is_following {
             if self.newest.get(&entry.task) >= Some(&entry.time) {
                 return Ok(());

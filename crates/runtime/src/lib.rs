@@ -48,7 +48,7 @@ pub use client::{
 pub use id_map::{FileOwnerGuard, IdMap, IdRanges, InvalidRanges, UnmappedId};
 pub use idle_memory::release_idle_memory;
 pub use log_view::LogView;
-pub use paths::rotated;
+pub use paths::{CONTINUES_LOG, rotated};
 pub use plan::{
     ContainerFile, CreateRequest, EtcFiles, Input, InvalidSpec, Layer, LogConfig, Rootfs,
     StorageDriver, default_spec,

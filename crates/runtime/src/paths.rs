@@ -239,6 +239,10 @@ impl ContainerPaths {
     }
 }
 
+/// The mode bit of a log file that continues an earlier file. If the oldest file has it, the start
+/// of the log is lost. Linux ignores the sticky bit of a file, and it stays through renames and links.
+pub const CONTINUES_LOG: u32 = 0o1000;
+
 /// The `n`-th older file of a log; 0 is the log itself.
 pub fn rotated(log: &Path, n: u32) -> PathBuf {
     if n == 0 {

@@ -110,13 +110,15 @@ extensions! {
         190 => backup_rules: Vec<crate::coverage::BackupRule>, level CHANGES;
         /// The [salt](crate::object::Cluster::files_salt) of the cluster that wrote a backup.
         200 => files_salt: Option<crate::object::Sensitive>, level EXTENSIONS;
-        /// The size in bytes of a container's log if nothing else limits it, or 0.
+        /// The size in bytes of a container's log if nothing else limits it; 0 selects the default.
         201 => log_limit: u64, level CHANGES;
         /// The latest retirements of nodes, oldest first.
         230 => retirements: Vec<crate::object::Retirement>, level CHANGES;
         /// Docker's `ElectionTick` and `HeartbeatTick`, or 0 for the default. They are only shown.
         250 => raft_ticks: [u32; 2], level EXTENSIONS;
         280 => team: Box<crate::object::team::Team>, level LIFECYCLE;
+        /// A user has turned off the default limit of logs.
+        320 => unlimited_logs: bool, level GUARDS;
         /// A user has turned backups off before they were ever configured.
         340 => declines_backups: bool, level EXTENSIONS;
     }
@@ -377,6 +379,8 @@ extensions! {
         230 => silent_tasks: Option<std::collections::BTreeSet<crate::TaskId>>, level ROUTES;
         /// The data path addresses of the nodes behind NAT, which may include this node.
         245 => behind_nat: std::collections::BTreeSet<std::net::IpAddr>, level CHANGES;
+        /// The value of [`ClusterExtensions::unlimited_logs`].
+        320 => unlimited_logs: bool, level GUARDS;
     }
 }
 

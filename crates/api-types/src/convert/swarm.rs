@@ -39,7 +39,8 @@ pub fn swarm_spec(cluster: &Cluster) -> wire::SwarmSpec {
         }
     }
     spec.encryption_config.auto_lock_managers = cluster.unlock_key.is_some();
-    spec.task_defaults.log_limit = Some(cluster.extensions.log_limit).filter(|limit| *limit > 0);
+    spec.task_defaults.log_limit = Some(cluster.extensions.log_limit)
+        .filter(|limit| *limit > 0 || cluster.extensions.unlimited_logs);
     spec.encryption_config.encrypt_traffic = cluster.extensions.encrypt_traffic.then_some(true);
     spec.ca_config.force_rotate = cluster.extensions.force_rotate;
     // A cluster in local mode has no certificates, and so no certificate lifetime.

@@ -144,6 +144,16 @@ object! {
         containers: Option<Vec<ContainerSummary>> = "Containers";
         volumes: Option<Vec<super::volume::Volume>> = "Volumes";
         build_cache: Option<Vec<BuildCacheUsage>> = "BuildCache";
+        /// Present with the parameter `logs`, which Docker lacks. The largest log comes first.
+        logs: Option<Vec<LogUsage>> = "Logs" omitempty;
+    }
+
+    /// The log of a container, or the kept logs of a service's removed tasks.
+    LogUsage {
+        name: String = "Name";
+        size: i64 = "Size";
+        /// Its container is running.
+        active: bool = "Active";
     }
 
     /// The response to `GET /doctor`.

@@ -1,4 +1,4 @@
-//! `shoal system df`: the disk usage of images, containers, volumes and the build cache.
+//! `shoal system df`: the disk usage of images, containers, volumes, the build cache and logs.
 
 use clap::Args;
 use jiff::Timestamp;
@@ -8,7 +8,7 @@ use shoal_project::text::human;
 use crate::{
     container,
     error::{CliError, Result},
-    image,
+    image, one_node,
     opts::TableFormat,
     output::{self, Columns, Row, table},
     session::Session,
@@ -65,12 +65,24 @@ const BUILD_CACHE: Columns = Columns {
     table: "{{.ID}}\t{{.CacheType}}\t{{.Size}}\t{{.CreatedSince}}\t{{.LastUsedSince}}\t{{.UsageCount}}\t{{.Shared}}",
 };
 
+const LOGS: Columns = Columns {
+    kind: "*formatter.logContext",
+    titles: &[("Name", "NAME"), ("Size", "SIZE")],
+    table: "{{.Name}}\t{{.Size}}",
+};
+
 pub(super) async fn run(session: &Session, args: &DfArgs) -> Result {
     if args.verbose && !args.format.is_empty() {
         let message = "--verbose cannot be combined with --format";
         return Err(CliError::message(message));
     }
-    let usage = session.api.disk_usage().await?;
+    let usage = session.api.disk_usage().flag("logs", true).await?;
+    one_node::note(
+        &session.api,
+        "the disk",
+        "For the others, run it there, or see: shoal top",
+    )
+    .await;
     if args.verbose {
         return output::write(details(usage, Timestamp::now())?);
     }
@@ -150,12 +162,17 @@ fn summary(usage: &DiskUsage) -> Vec<Row> {
     let cache = Sum::of(&usage.build_cache, |entry| {
         (if entry.shared { 0 } else { entry.size }, entry.in_use)
     });
-    vec![
+    let mut rows = vec![
         images.row("Images"),
         containers.row("Containers"),
         volumes.row("Local Volumes"),
         cache.row("Build Cache"),
-    ]
+    ];
+    // Docker does not measure them.
+    if usage.logs.is_some() {
+        rows.push(Sum::of(&usage.logs, |log| (log.size, log.active)).row("Logs"));
+    }
+    rows
 }
 
 fn details(usage: DiskUsage, now: Timestamp) -> Result<String> {
@@ -185,9 +202,18 @@ fn details(usage: DiskUsage, now: Timestamp) -> Result<String> {
     let cached = size(entries.iter().map(|entry| entry.size.max(0)).sum());
     let table =
         |columns, rows: Vec<Row>| table::fitted("", false, columns, &rows, output::columns());
+    let mut logs = String::new();
+    if let Some(all) = &usage.logs {
+        let rows = all.iter().map(|log| {
+            Row::default()
+                .with("Name", &log.name)
+                .with("Size", size(log.size))
+        });
+        logs = format!("\nLogs space usage:\n\n{}", table(&LOGS, rows.collect())?);
+    }
     Ok(format!(
         "Images space usage:\n\n{}\nContainers space usage:\n\n{}\nLocal Volumes space usage:\n\n{}\n\
-         Build cache usage: {cached}\n\n{}",
+         Build cache usage: {cached}\n\n{}{logs}",
         table(&IMAGES, images.collect())?,
         table(&CONTAINERS, containers.collect())?,
         table(&VOLUMES, volumes.collect())?,

@@ -251,14 +251,9 @@ impl Container {
         request: &mut CreateRequest,
         image: &Image,
     ) -> Result<(), StepError> {
-        let labels = &self.events.subject.labels;
-        if labels.contains_key("com.docker.swarm.task.id")
-            && let Ok(disk) = self.tools.images.disk_space()
-        {
-            request.log.reserve = self.tools.defaults().logs.reserve_of(disk);
-        }
-
-        self.tools.log_limit.apply(&mut request.log);
+        let disk = self.tools.images.disk_space().unwrap_or_default();
+        request.log.reserve = self.tools.defaults().logs.reserve_of(disk);
+        self.tools.log_limit.apply(&mut request.log, disk.total);
 
         let driver = LogDriver::on(driver, &self.tools.log);
         let process = request.spec.process().as_ref();

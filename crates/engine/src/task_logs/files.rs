@@ -5,14 +5,14 @@ use std::{
     fs::File,
     io,
     ops::Range,
-    os::unix::fs::FileExt,
+    os::unix::fs::{FileExt, MetadataExt},
     path::PathBuf,
     sync::{Arc, LazyLock},
 };
 
 use memchr::{memchr, memmem::Finder, memrchr};
 use rustix::fs::{SeekFrom, seek};
-use shoal_runtime::open_log;
+use shoal_runtime::{CONTINUES_LOG, open_log};
 use shoal_types::Timestamp;
 
 use crate::clock;
@@ -99,12 +99,23 @@ pub(super) fn last_time(block: &[u8]) -> Option<Timestamp> {
     }
 }
 
+/// Returns the time of a log's first entry if earlier ones were dropped. This call blocks.
+pub(crate) fn cut_at(log: PathBuf) -> io::Result<Option<Timestamp>> {
+    let files = Files::open(&[log])?;
+    if !files.is_cut {
+        return Ok(None);
+    }
+    files.time_at(0, &mut vec![0; BLOCK])
+}
+
 /// A log as it was when it was opened.
 #[derive(Clone, Default)]
 pub(super) struct Files {
     /// Each file with the range that has data, the oldest first.
     parts: Vec<(Arc<File>, Range<u64>)>,
     pub(super) length: u64,
+    /// A limit that the user has not chosen for this container has removed its first lines.
+    pub(super) is_cut: bool,
 }
 
 impl Files {
@@ -113,9 +124,13 @@ impl Files {
         let mut files = Self::default();
         for path in paths {
             for file in open_log(path, None)? {
-                let end = file.metadata()?.len();
+                let metadata = file.metadata()?;
+                let end = metadata.len();
                 // A shortened file starts with a hole.
                 let start = seek(&*file, SeekFrom::Data(0)).unwrap_or(0).min(end);
+                if files.length == 0 {
+                    files.is_cut = start > 0 || metadata.mode() & CONTINUES_LOG != 0;
+                }
                 files.length += end - start;
                 files.parts.push((file, start..end));
             }

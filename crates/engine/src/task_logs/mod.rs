@@ -16,5 +16,7 @@ mod search;
 mod store;
 #[cfg(test)]
 mod tests;
+mod usage;
 
-pub use self::{pattern::Pattern, retention::LogLimits, store::TaskLogs};
+pub(crate) use self::files::cut_at;
+pub use self::{pattern::Pattern, retention::LogLimits, store::TaskLogs, usage::LogUsage};

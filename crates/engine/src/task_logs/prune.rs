@@ -93,7 +93,7 @@ impl TaskLogs {
 }
 
 /// Counts neither the hole of a shortened file nor blocks that were allocated in advance.
-fn size(file: &Metadata) -> u64 {
+pub(super) fn size(file: &Metadata) -> u64 {
     (file.blocks() * 512).min(file.len().next_multiple_of(BLOCK))
 }
 

@@ -19,7 +19,7 @@ use shoal_types::{
 use tokio::sync::mpsc;
 
 use super::{
-    cursor::Cursor,
+    cursor::{Cursor, Line},
     files::{BLOCK, Files},
     index::Listed,
     name::LogName,
@@ -77,6 +77,8 @@ struct Span {
     name: Arc<LogName>,
     first: Timestamp,
     last: Timestamp,
+    /// The query reaches back beyond the log's first entry.
+    wants_earlier: bool,
 }
 
 struct Search {
@@ -184,10 +186,23 @@ impl Search {
                 self.seen.insert(name.task, last);
             }
 
+            let wants_earlier = unseen.is_none()
+                && self.query.tail.is_none()
+                && self.query.since < first
+                && self
+                    .query
+                    .until
+                    .is_none_or(|until| name.created_at <= until);
             let first = first.max(self.query.since).unwrap_or_default();
             let last = self.query.until.map_or(last, |until| until.min(last));
-            if first <= last {
-                spans.push(Span { name, first, last });
+            // Even a range without entries may have had some.
+            if first <= last || wants_earlier {
+                spans.push(Span {
+                    name,
+                    first: first.min(last),
+                    last,
+                    wants_earlier,
+                });
             }
         }
         Ok(spans)
@@ -222,6 +237,7 @@ impl Search {
                 name: spans[index].name.clone(),
                 first: time,
                 last: time,
+                wants_earlier: false,
             });
             span.last = time;
         }
@@ -277,7 +293,14 @@ impl Search {
             } else {
                 let files = Files::open(&self.logs.paths(&span.name))?;
                 let position = files.seek(span.first, &mut self.buffer)?;
-                Box::new(self.cursor(files, position, span)?)
+                let is_incomplete = files.is_cut && span.wants_earlier;
+                let mut cursor = Box::new(self.cursor(files, position, span)?);
+                cursor.found.extend(is_incomplete.then(|| Line {
+                    at: span.first,
+                    stderr: true,
+                    text: FoundLine::DROPPED.to_owned(),
+                }));
+                cursor
             };
 
             if let Some(line) = cursor.found.pop_front() {

@@ -82,6 +82,7 @@ impl Control {
         cluster.extensions.raft_ticks = settings.raft_ticks;
         if let Some(limit) = settings.log_limit {
             cluster.extensions.log_limit = limit;
+            cluster.extensions.unlimited_logs = limit == 0;
         }
         if let Some(encrypt) = settings.encrypt_traffic {
             if encrypt && !state.encrypts_traffic() {

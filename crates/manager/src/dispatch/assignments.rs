@@ -255,6 +255,9 @@ pub fn assignments_with(shared: &mut SharedParts, state: &State, node: NodeId) -
         extensions.log_limit = state
             .cluster()
             .map_or(0, |cluster| cluster.extensions.log_limit);
+        extensions.unlimited_logs = state
+            .cluster()
+            .is_some_and(|cluster| cluster.extensions.unlimited_logs);
         extensions.has_backups = state
             .backup_config()
             .is_some_and(|config| config.body.is_enabled);

@@ -228,7 +228,8 @@ impl Inner {
     }
 
     fn save(&self, set: &Assignments) -> bool {
-        self.engine.set_log_limit(set.extensions.log_limit);
+        self.engine
+            .set_log_limit(set.extensions.log_limit, set.extensions.unlimited_logs);
         self.assign_logs(set);
 
         // Save this node's own task statuses. After the agent restarts, a running task then stays reachable until its new

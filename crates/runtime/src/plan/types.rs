@@ -77,7 +77,10 @@ pub struct LogConfig {
     pub max_size: Option<u64>,
     /// How many files are kept, the current one included; at least 1.
     pub max_files: u32,
-    /// A log without `max_size` stops growing when fewer bytes than this are free on its disk.
+    /// The container's owner has not chosen `max_size`, so `reserve` applies, and readers are told
+    /// when lines are missing.
+    pub has_default_limit: bool,
+    /// A log without its own `max_size` stops growing when fewer bytes than this are free on its disk.
     pub reserve: u64,
     /// Read and discard the output, like Docker's `none` driver.
     pub discard: bool,
@@ -90,6 +93,7 @@ impl Default for LogConfig {
         Self {
             max_size: None,
             max_files: 1,
+            has_default_limit: false,
             reserve: 0,
             discard: false,
             attributes: std::collections::BTreeMap::new(),

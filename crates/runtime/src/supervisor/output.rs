@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 use std::fs;
 use std::io::ErrorKind::NotFound;
 use std::io::{self, IoSlice};
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
 use jiff::{SignedDuration, Timestamp};
@@ -14,12 +14,14 @@ use rustix::io::{ReadWriteFlags, pwritev2};
 use super::log::note;
 use crate::errors::ignore;
 use crate::log_view::LogView;
-use crate::paths::rotated;
+use crate::paths::{CONTINUES_LOG, rotated};
 use crate::plan::LogConfig;
 use crate::state::Stream;
 
 /// A line longer than this is split, as Docker's log copier does (`defaultBufSize`).
 pub(super) const LINE_LIMIT: usize = 16 * 1024;
+
+const FILE_MODE: u32 = 0o640;
 
 /// The last entry before a log stops growing.
 const RESERVE_NOTICE: &[u8] =
@@ -233,6 +235,9 @@ impl LogFile {
         };
         match self.config.max_size {
             None => self.respect_reserve(),
+            Some(limit) if self.size < limit && self.config.has_default_limit => {
+                self.respect_reserve()
+            }
             Some(limit) if self.size < limit => Ok(()),
             Some(_) if self.config.max_files > 1 => self.rotate(self.config.max_files),
             Some(_) => {
@@ -243,8 +248,8 @@ impl LogFile {
         }
     }
 
-    /// Stops an unlimited log from filling the disk. What it has stored stays, and two small files
-    /// take turns to hold the newest lines.
+    /// Stops a log from filling the disk. One with the default limit rotates early, which frees space.
+    /// An unlimited one keeps what it has stored, and two small files take turns to hold the newest lines.
     fn respect_reserve(&mut self) -> io::Result<()> {
         let reserve = self.config.reserve;
         let step = (reserve / 128).clamp(128 << 10, 8 << 20);
@@ -259,6 +264,9 @@ impl LogFile {
             return Ok(());
         }
 
+        if self.config.has_default_limit {
+            return self.rotate(self.config.max_files);
+        }
         if self.short_rotations == 0 {
             let at = Timestamp::now().max(self.last_time().unwrap_or(Timestamp::MIN));
             let (mut notice, now) = (Vec::new(), at.to_string());
@@ -282,6 +290,9 @@ impl LogFile {
         let fresh = self.path.with_extension("log.new");
         let file = open(&fresh)?;
         file.set_len(0)?;
+        if self.config.has_default_limit {
+            file.set_permissions(fs::Permissions::from_mode(FILE_MODE | CONTINUES_LOG))?;
+        }
 
         for n in (1..files).rev() {
             let (from, to) = (rotated(&self.path, n - 1), rotated(&self.path, n));
@@ -320,7 +331,7 @@ fn open(path: &Path) -> io::Result<fs::File> {
         .write(true)
         .create(true)
         .truncate(false)
-        .mode(0o640)
+        .mode(FILE_MODE)
         .open(path)
 }
 
@@ -420,6 +431,31 @@ mod tests {
 
         let mark = |n| fs::read(rotated(&path, n)).ok().map(|bytes| bytes[0]);
         assert_eq!([0, 1, 2, 3].map(mark), [Some(5), Some(4), Some(1), None]);
+    }
+
+    #[test]
+    fn at_the_reserve_a_log_with_the_default_limit_drops_its_oldest_lines() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let path = dir.path().join("c-json.log");
+        let config = LogConfig {
+            max_size: Some(1 << 30),
+            max_files: 2,
+            has_default_limit: true,
+            reserve: u64::MAX,
+            ..LogConfig::default()
+        };
+        let mut log = LogFile::new(&path, config);
+        let mut write = || {
+            log.prepare().expect("prepares");
+            log.write_at(8 << 20, b"\n").expect("writes");
+            let oldest = fs::metadata(rotated(&path, 1));
+            oldest
+                .ok()
+                .map(|file| file.permissions().mode() & CONTINUES_LOG != 0)
+        };
+
+        assert_eq!([write(), write(), write()], [None, Some(false), Some(true)]);
+        assert!(!rotated(&path, 2).exists());
     }
 
     #[test]

@@ -73,3 +73,8 @@ pub struct FoundLine {
     /// The line without its ending.
     pub text: String,
 }
+
+impl FoundLine {
+    /// The line that a node puts before the oldest line of a log that has lost its start.
+    pub const DROPPED: &str = "shoal: earlier lines were dropped to limit the size of the logs";
+}

@@ -2,7 +2,9 @@
 
 use cluster_tests::{
     Host, busybox_tar,
-    line::{contains_all, create, docker, docker_json, load_busybox, refused, same, try_docker},
+    line::{
+        contains_all, create, docker, docker_json, load_busybox, refused, same, shoal, try_docker,
+    },
     wait_for,
 };
 
@@ -83,7 +85,10 @@ fn the_docker_cli_can_manage_local_images() {
     assert_eq!(row("Images"), "3 1", "{usage}");
     assert_eq!(row("Containers"), "2 2", "{usage}");
     for options in ["", " --verbose", " --format json"] {
-        same(&host, &format!("system df{options}"));
+        // Shoal adds the logs at the end.
+        let line = format!("system df{options}");
+        let both = || (docker(&host, &line), shoal(&host, &line));
+        cluster_tests::wait_for(&line, both, |(docker, shoal)| shoal.starts_with(docker));
     }
 }
 

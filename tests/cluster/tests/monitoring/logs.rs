@@ -5,7 +5,11 @@ use std::{
     process::{Command, Stdio},
 };
 
-use cluster_tests::{Host, binary, busybox_tar, wait_for};
+use cluster_tests::{
+    Cluster, Host, binary, busybox_tar,
+    line::{contains_all, docker, load_busybox, shoal, try_shoal},
+    wait_for,
+};
 
 /// A host whose service `talk` has logged `line 1` to `line 6`. [`Talk::say`] makes it log another
 /// line.
@@ -410,5 +414,85 @@ fn the_swarms_log_limit_applies_to_logs_without_their_own() {
 
         let log = host.shoal(&["service", "logs", "--raw", name]);
         assert_eq!(log.starts_with("1\n2\n"), is_complete, "{name}");
+
+        for options in ["--raw", "--grep nothing"] {
+            let said = try_shoal(&host, &format!("service logs {options} {name}")).stderr;
+            assert_eq!(said.contains(DROPPED), !is_complete, "{name} {options}");
+        }
+    }
+}
+
+const DROPPED: &str = "earlier lines were dropped";
+
+#[test]
+fn a_log_is_limited_by_default_and_says_when_it_has_lost_lines() {
+    let host = Host::new().unwrap().with_disk(200).unwrap().into_local();
+    load_busybox(&host);
+    let flood = |name: &str| {
+        // About 16 MB, of which a twentieth of the disk stays.
+        let script = "echo first; busybox yes $(printf %08000d 0) | busybox head -n 2000";
+        host.shoal(&["run", "-d", "--name", name, "busybox:1", "sh", "-c", script]);
+        shoal(&host, &format!("wait {name}"));
+        try_shoal(&host, &format!("logs {name}"))
+    };
+
+    let log = flood("limited");
+    assert!(log.stderr.contains(DROPPED) && log.stdout.len() < 10_000_000);
+    assert_eq!(try_shoal(&host, "logs --tail 1 limited").stderr, "");
+    let options = docker(
+        &host,
+        "inspect --format {{.HostConfig.LogConfig.Config}} limited",
+    );
+    assert_eq!(options, "map[]\n");
+
+    let usage = shoal(&host, "system df --format {{.Type}}={{.Size}}");
+    assert!(
+        usage
+            .lines()
+            .any(|row| row.starts_with("Logs=") && row.ends_with("MB")),
+        "{usage}"
+    );
+    let usage = shoal(&host, "system df --verbose");
+    contains_all(
+        usage.split_once("Logs space usage").unwrap().1,
+        &["limited"],
+    );
+
+    shoal(&host, "swarm update --log-limit 0");
+    shoal(&host, "swarm update --task-history-limit 4");
+    let stored = format!("{}/engine/log-limit", host.data_root());
+    let setting = || std::fs::read_to_string(&stored).unwrap_or_default();
+    wait_for("the node's setting", setting, |text| text.contains("true"));
+    let log = flood("unlimited");
+    assert!(log.stderr.is_empty() && log.stdout.starts_with("first\n"));
+}
+
+#[test]
+fn output_that_covers_one_node_or_task_says_so() {
+    let cluster = Cluster::formed(1, 1);
+    let host = cluster.host(0);
+    shoal(
+        host,
+        "service create -d --name web --replicas 2 shoal/hello",
+    );
+    cluster.wait_running(0, "web", 2);
+
+    for (line, note) in [
+        ("stats --no-stream", "of node1, one of 2 nodes"),
+        ("system df", "of node1, one of 2 nodes"),
+        ("ps", "of node1, one of 2 nodes"),
+        ("volume ls", "of node1, one of 2 nodes"),
+        ("logs web", "one of the 2 tasks of web"),
+        (
+            "stats --no-stream --format {{.Name}} web",
+            "one of the 2 tasks of web",
+        ),
+    ] {
+        let output = try_shoal(host, line);
+        contains_all(&output.stderr, &[note]);
+        assert!(!output.success(line).contains(note));
+    }
+    for line in ["ps --quiet", "logs web.1", "stats --no-stream web"] {
+        assert!(!try_shoal(host, line).stderr.contains("Only"), "{line}");
     }
 }

@@ -155,8 +155,10 @@ pub(crate) async fn options(
 ) -> ApiResult<Response> {
     check_options(&backend, leader.body())?;
     let spec = json::from_slice::<wire::SwarmSpec>(leader.body()).unwrap_or_default();
-    if spec.task_defaults.log_limit > Some(0) {
-        require(&backend, FeatureLevel::CHANGES)?;
+    match spec.task_defaults.log_limit {
+        Some(0) => require(&backend, FeatureLevel::GUARDS)?,
+        Some(_) => require(&backend, FeatureLevel::CHANGES)?,
+        None => {}
     }
     if spec.encryption_config.encrypt_traffic == Some(true) {
         require(&backend, FeatureLevel::HOSTING)?;

@@ -120,6 +120,15 @@ pub(crate) async fn disk_usage(
     if wanted("build-cache") {
         usage.build_cache = Some(build::usage(&backend).await);
     }
+    if query.flag("logs") {
+        let logs = backend.engine.log_usage().await?.into_iter();
+        let logs = logs.map(|log| wire::LogUsage {
+            name: log.name,
+            size: i64::try_from(log.bytes).unwrap_or(i64::MAX),
+            active: log.is_active,
+        });
+        usage.logs = Some(logs.collect());
+    }
     Ok(if version.minor < 52 {
         Json(usage).into_response()
     } else {

@@ -59,9 +59,9 @@ pub use self::{
     error::EngineError,
     exec::table::ExecState,
     files::{
-        Archive, Bundle, Change, ChangeKind, ContentId, CopyRules, FileContent, FileStatus, Files,
-        MergeReport, NewFile, NewImage, PathStat, ProjectMount, REPLICA_FILES, Tree,
-        unpack_archive,
+        Archive, Bundle, Change, ChangeKind, ContentId, CopyRules, ExportMode, FileContent,
+        FileStatus, Files, MergeReport, NewFile, NewImage, PathStat, ProjectMount, REPLICA_FILES,
+        Tree, unpack_archive,
     },
     image_config::{image_config, image_labels},
     log_drivers::LogSource,

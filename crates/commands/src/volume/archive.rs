@@ -18,13 +18,16 @@ use crate::{
 
 #[derive(Debug, Args)]
 pub(crate) struct ExportArgs {
+    /// Read the files while containers change them; a database's archive is then not usable
+    #[arg(long, conflicts_with = "pause")]
+    live: bool,
     /// Export the copy on this node (default: the volume's home, or else the node that has it)
     #[arg(long, value_name = "string")]
     node: Option<String>,
     /// Write to a file, instead of STDOUT
     #[arg(short, long, value_name = "string")]
     output: Option<PathBuf>,
-    /// Pause the containers that write to the volume during the export
+    /// Pause the volume's writers for the whole export, instead of making a temporary copy
     #[arg(long)]
     pause: bool,
     #[arg(value_name = "VOLUME")]
@@ -48,8 +51,11 @@ pub(crate) struct ImportArgs {
 
 pub(super) async fn export(session: &Session, args: &ExportArgs) -> Result {
     image::check_archive(args.output.as_deref())?;
-    let call = session.api.export_volume(&args.volume, args.pause);
+    // A node that ignores `copy` pauses instead, so its archive is of one instant too.
+    let call = session.api.export_volume(&args.volume, !args.live);
     let archive = call
+        .flag("copy", !args.live && !args.pause)
+        .flag("live", args.live)
         .query("node", args.node.as_deref().unwrap_or_default())
         .await?;
 

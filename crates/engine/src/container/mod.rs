@@ -473,6 +473,7 @@ impl Container {
     pub async fn start(&mut self) -> Result<Started, StartError> {
         self.tools.volumes.await_resumption(&self.written).await;
         let started = self.tools.runtime.start(self.id.as_str()).await?;
+        self.tools.volumes.note_writer(&self.written);
         self.tools.forwarding.started(&self.id);
         self.events.started(started.started_at);
         Ok(started)

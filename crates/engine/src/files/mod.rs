@@ -61,6 +61,7 @@ pub use self::{
     stat::{FileStatus, PathStat},
     stream::Archive,
     tree::{FileContent, Tree, unpack_archive},
+    volume::ExportMode,
 };
 
 /// Options for copying files into a container.

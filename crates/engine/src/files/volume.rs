@@ -36,12 +36,25 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 
 type Sender = mpsc::Sender<io::Result<Bytes>>;
 
+/// How an export treats the containers that can write to the volume.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ExportMode {
+    /// Reads a snapshot, or a temporary copy for whose last changes they are paused.
+    Copy,
+    /// Pauses them until the archive ends, which needs no space.
+    Pause,
+    /// Ignores them, so the files may be from different moments.
+    Live,
+}
+
 impl Engine {
-    /// Returns a volume's files as a tar archive.
-    ///
-    /// With `pause`, the containers that can write to the volume are paused until the archive ends, so it holds the files of one
-    /// moment. If that cannot be guaranteed, the archive ends with an error.
-    pub async fn export_volume(&self, name: &str, pause: bool) -> Result<Archive, EngineError> {
+    /// Returns a volume's files as a tar archive. Unless `mode` is live, it holds the files of one
+    /// instant, or ends with an error.
+    pub async fn export_volume(
+        &self,
+        name: &str,
+        mode: ExportMode,
+    ) -> Result<Archive, EngineError> {
         let volume = self.inspect_volume(name).await?;
         if volume.has_file_system() {
             return Err(EngineError::Invalid(format!(
@@ -58,12 +71,49 @@ impl Engine {
             )));
         }
 
-        if !pause {
-            let archive = self.archive_of(&volume).inspect_err(move |error| {
-                tracing::warn!(volume.name = %volume.name, ?error, "failed to export a volume");
-            });
-            return Ok(archive.boxed());
+        let archive = match mode {
+            ExportMode::Copy => self.archive_of_instant(&volume).await?,
+            ExportMode::Pause => return self.export_paused(volume).await,
+            ExportMode::Live => self.archive_of(&volume),
+        };
+        let archive = archive.inspect_err(move |error| {
+            tracing::warn!(volume.name = %volume.name, ?error, "failed to export a volume");
+        });
+        Ok(archive.boxed())
+    }
+
+    async fn archive_of_instant(&self, volume: &Volume) -> Result<Archive, EngineError> {
+        let (volumes, own, name) = (self.volumes().clone(), volume.clone(), &volume.name);
+        let pin = blocking(move || volumes.pin(&own)).await;
+        let mut pin = pin.map_err(EngineError::failed)?;
+
+        // Without a writer, the volume needs no copy. The watch begins first, so that it misses none.
+        pin.new_writers = Some(self.volumes().watch_writers(name));
+        if self.writers(name).await?.is_empty() {
+            let files = volume.files();
+            return Ok(packed(Watchdog::default(), move |out| {
+                pack_volume(&files, &[pin], out)
+            }));
         }
+        pin.new_writers = None;
+
+        let copied = self.copy_volumes(std::slice::from_ref(name)).await;
+        let (copies, _) = copied.map_err(|error| match error {
+            EngineError::Conflict(_) => error,
+            error => EngineError::Failed(format!(
+                "failed to copy volume {name} for the export: {}. To export it without a copy, stop \
+                 its containers, or use --pause",
+                error_chain(&error)
+            )),
+        })?;
+        Ok(packed(Watchdog::default(), move |out| {
+            let copy = copies.first().ok_or(io::ErrorKind::NotFound)?;
+            pack_volume(copy.path(), &[pin], out)
+        }))
+    }
+
+    async fn export_paused(&self, volume: Volume) -> Result<Archive, EngineError> {
+        let name = &volume.name;
         let writers = self.writers(name).await?;
         let held = self.inner.records.held();
         if let Some(writer) = writers.iter().find(|writer| held.contains(&writer.id())) {

@@ -175,6 +175,8 @@ pub struct Volumes {
     pausing: tokio::sync::Mutex<()>,
     /// The volumes whose writers are paused.
     paused: watch::Sender<BTreeSet<String>>,
+    /// The volumes that an export reads in place.
+    watched: Mutex<Vec<(String, std::sync::Weak<std::sync::atomic::AtomicBool>)>>,
     replica_jobs: protected::replication::ReplicaJobs,
     /// Notified when an image is mounted.
     has_images: Notify,
@@ -194,6 +196,7 @@ impl Volumes {
             operations: NameLocks::default(),
             pausing: tokio::sync::Mutex::new(()),
             paused: watch::Sender::default(),
+            watched: Mutex::default(),
             replica_jobs: Default::default(),
             has_images: Notify::new(),
             migrations: Mutex::default(),

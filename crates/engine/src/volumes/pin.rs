@@ -8,11 +8,14 @@
 use std::{
     fs::{self, File, Metadata},
     os::unix::fs::MetadataExt as _,
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
 };
 
 use super::{Volume, VolumeError, Volumes};
-use crate::json_file::failed;
+use crate::{blueprint::MountPoint, json_file::failed};
 
 /// The data that a volume had when a transfer began.
 #[derive(Debug)]
@@ -22,6 +25,8 @@ pub(crate) struct Pin {
     /// While it is open, no other directory gets its inode number.
     root: File,
     was_sent: bool,
+    /// From [`Volumes::watch_writers`], if the data must not change either.
+    pub(crate) new_writers: Option<Arc<AtomicBool>>,
 }
 
 impl Volumes {
@@ -33,13 +38,44 @@ impl Volumes {
             volume: volume.clone(),
             root: File::open(&path).map_err(failed("open", &path))?,
             was_sent: self.was_sent(&volume.name),
+            new_writers: None,
         })
+    }
+
+    /// Returns a flag that is set when a container starts that can write to the volume.
+    pub(crate) fn watch_writers(&self, name: &str) -> Arc<AtomicBool> {
+        let flag = Arc::default();
+        self.watched
+            .lock()
+            .push((name.to_owned(), Arc::downgrade(&flag)));
+        flag
+    }
+
+    pub(crate) fn note_writer(&self, written: &[MountPoint]) {
+        self.watched.lock().retain(|(name, flag)| {
+            let Some(flag) = flag.upgrade() else {
+                return false;
+            };
+            flag.fetch_or(written.iter().any(self.mount_test(name)), Ordering::SeqCst);
+            true
+        });
     }
 }
 
 impl Pin {
     /// Fails unless the node's volume still has the pinned data.
     pub(crate) fn check(&self) -> Result<(), VolumeError> {
+        if self
+            .new_writers
+            .as_ref()
+            .is_some_and(|flag| flag.load(Ordering::SeqCst))
+        {
+            return Err(VolumeError::Snapshot(format!(
+                "a container that writes to volume {} was started meanwhile; try again",
+                self.volume.name
+            )));
+        }
+
         // A host directory is restored in place, so only its marker and its epoch show that.
         if self.volume.host_path().is_some() {
             self.volumes.readable(&self.volume.name)?;

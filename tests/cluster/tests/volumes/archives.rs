@@ -150,3 +150,43 @@ fn exec_waits_for_a_pause_of_the_engine_but_not_for_one_of_the_user() {
     shoal(&host, "pause writer");
     refused(&try_shoal(&host, "exec writer true"), "is paused");
 }
+
+#[test]
+fn an_export_is_of_one_instant_while_its_writers_keep_running() {
+    let host = host_with_writers();
+    let start = |options: &[&str]| {
+        let mut command = host.in_network(binary());
+        command
+            .args(["--host", &host.socket(), "volume", "export", "data"])
+            .args(options);
+        let mut export = command.stdout(Stdio::piped()).spawn().unwrap();
+        export
+            .stdout
+            .as_mut()
+            .unwrap()
+            .read_exact(&mut [0])
+            .unwrap();
+        export
+    };
+    let has_late_row = |export: Child| {
+        let output = export.wait_with_output().unwrap();
+        assert!(output.status.success());
+        let end = &output.stdout[64 << 20..];
+        end.windows(8).any(|text| text == b"late-row")
+    };
+
+    // Both readers stall in the ballast, which precedes the other files.
+    let (instant, live) = (start(&[]), start(&["--live"]));
+    wait_for_writes(&host);
+    fs::write(file(&host, "data", "task"), "late-row").unwrap();
+    assert_eq!([instant, live].map(has_late_row), [false, true]);
+
+    // A volume without writers is read in place, so a new one spoils the archive.
+    let service = shoal(&host, "service ls --quiet");
+    shoal(&host, &format!("service rm {}", service.trim()));
+    shoal(&host, "rm --force writer");
+    wait_for("no writer", || shoal(&host, "ps --quiet"), String::is_empty);
+    let export = start(&[]);
+    shoal(&host, "run --rm -v data:/d busybox:1 touch /d/new");
+    assert_fails(export);
+}

@@ -484,9 +484,11 @@ fn volumes() -> Vec<Operation> {
             .optional::<bool>("dryRun", "Changes nothing.")
             .returns(200, json::<wire::VolumeFailover>()),
         Operation::new("GET /volumes/{name}/export", "exportVolume")
-            .doc("Returns a volume's files. An error during the transfer aborts the connection.")
+            .doc("Returns a volume's files as they are at one instant. An error during the transfer aborts the connection.")
             .with(copy)
-            .optional::<bool>("pause", "Pauses the volume's containers during the export.")
+            .optional::<bool>("live", "Reads the files while containers change them.")
+            .optional::<bool>("pause", "Pauses the writers until the archive ends, instead of making a copy.")
+            .optional::<bool>("copy", "Overrides `pause`, which then affects only nodes that cannot make a copy.")
             .optional::<bool>(
                 "idle",
                 "Fails with status 409 while a container uses the copy.",

@@ -179,10 +179,14 @@ pub(crate) async fn export(
         return Err(about(&name, EngineError::Conflict(message)));
     }
 
-    let archive = backend
-        .engine
-        .export_volume(&name, query.flag("pause"))
-        .await;
+    let mode = if query.flag("pause") && !query.flag("copy") {
+        shoal_engine::ExportMode::Pause
+    } else if query.flag("live") {
+        shoal_engine::ExportMode::Live
+    } else {
+        shoal_engine::ExportMode::Copy
+    };
+    let archive = backend.engine.export_volume(&name, mode).await;
     let body = Body::from_stream(archive.map_err(|error| about(&name, error))?);
     Ok(([(header::CONTENT_TYPE, "application/x-tar")], body).into_response())
 }

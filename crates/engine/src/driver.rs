@@ -19,6 +19,7 @@ use crate::{
     container::{
         Container, StepError,
         health::{Check, Health, Monitor},
+        signal::is_handled,
     },
     events::EventKind,
 };
@@ -98,8 +99,18 @@ pub struct Observation {
     pub new_exit: Option<ExitStatus>,
     /// Whether the exit followed a [`Step::Stop`].
     pub was_stopped: bool,
+    /// Set if the container was killed at the end of a grace period.
+    pub overdue: Option<Overdue>,
     /// The stop in progress, while the container still runs.
     pub stopping: Option<Stop>,
+}
+
+/// Why a container still ran at the end of its grace period.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Overdue {
+    /// Its first process handles the stop signal.
+    Busy,
+    IgnoresSignal,
 }
 
 impl Observation {
@@ -182,6 +193,8 @@ pub async fn drive<W: Workload>(workload: &mut W) {
         monitor: None,
         health: None,
         stopping: None,
+        handles_signal: false,
+        overdue: None,
     };
     let mut observed = Observation::default();
     let mut flow = Flow::Inspect;
@@ -208,6 +221,9 @@ struct Driver<'a, W> {
     health: Option<Health>,
     /// The stop in progress, and the deadline for SIGKILL.
     stopping: Option<(Stop, Option<Instant>)>,
+    /// Read before the signal is sent, because a handler may remove itself.
+    handles_signal: bool,
+    overdue: Option<Overdue>,
 }
 
 impl<W: Workload> Driver<'_, W> {
@@ -224,7 +240,7 @@ impl<W: Workload> Driver<'_, W> {
         }
         match plan.step {
             Step::Act(action) => return self.workload.act(action, observed).await,
-            Step::Stop(stop) => self.stop(stop, observed.paused).await?,
+            Step::Stop(stop) => self.stop(stop, observed).await?,
             Step::Wait { timeout } => {
                 let timeout = timeout.or_else(|| poll.then_some(POLL_INTERVAL));
                 if let Some(exit) = self.wait(observed, timeout).await {
@@ -249,7 +265,9 @@ impl<W: Workload> Driver<'_, W> {
         if matches!(observed.phase, Some(Phase::Created { .. })) {
             // The health of an earlier run says nothing about this one.
             self.health = None;
+            self.overdue = None;
         }
+        observed.overdue = self.overdue;
         observed.health = match &mut self.monitor {
             Some(monitor) if is_running => Some(monitor.latest()),
             None if is_running && self.health.is_none() => self.check().map(|(_, health)| health),
@@ -316,13 +334,16 @@ impl<W: Workload> Driver<'_, W> {
         container.is_attached()
     }
 
-    async fn stop(&mut self, stop: Stop, paused: bool) -> Result<(), StepError> {
+    async fn stop(&mut self, stop: Stop, observed: &Observation) -> Result<(), StepError> {
         let container = self.workload.container();
         let id = container.id();
         let Some((_, deadline)) = self.stopping.filter(|(current, _)| *current == stop) else {
             if let Some(signal) = stop.signal {
                 info!(container.id = %id, signal = signal.as_raw(), timeout = ?stop.timeout, "stopping the container");
-                container.signal(signal, paused).await?;
+                self.handles_signal = observed
+                    .running()
+                    .is_some_and(|process| is_handled(process.pid, signal.as_raw()));
+                container.signal(signal, observed.paused).await?;
             }
             self.stopping = Some((stop, stop.timeout.and_then(deadline_after)));
             return Ok(());
@@ -335,6 +356,10 @@ impl<W: Workload> Driver<'_, W> {
                 warn!(container.id = %id, timeout = ?stop.timeout, "the container did not stop in time; killing it");
                 self.workload.container().kill().await?;
                 self.stopping = Some((stop, None));
+                // Without a grace period, the owner has asked for the kill.
+                if stop.timeout != Some(Duration::ZERO) && stop.signal != Some(Signal::KILL) {
+                    self.overdue = Some(if self.handles_signal { Overdue::Busy } else { Overdue::IgnoresSignal });
+                }
             }
         }
         Ok(())

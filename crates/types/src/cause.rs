@@ -18,6 +18,11 @@ pub enum TaskCause {
     SlowExit,
     /// The task waits while its data is copied. Clients do not time out meanwhile.
     DataMoving,
+    /// The program handles its stop signal, but was killed before it had finished.
+    KilledWhileStopping,
+    /// The program was killed, because it does not react to its stop signal. That is common for a
+    /// container's first process, and a longer grace period would not help.
+    IgnoredStopSignal,
 }
 
 impl TaskCause {
@@ -26,6 +31,8 @@ impl TaskCause {
         match text {
             TaskStatus::LATE_EXIT => Some(Self::LateExit),
             TaskStatus::SLOW_EXIT => Some(Self::SlowExit),
+            TaskStatus::KILLED_WHILE_STOPPING => Some(Self::KilledWhileStopping),
+            TaskStatus::IGNORED_STOP_SIGNAL => Some(Self::IgnoredStopSignal),
             _ if text.ends_with(TaskStatus::OUT_OF_MEMORY) => Some(Self::OutOfMemory),
             _ if text.starts_with(TaskStatus::EXITED) => Some(Self::Exited),
             _ if text.contains(TaskStatus::MOVING_TO) => Some(Self::DataMoving),
@@ -36,7 +43,18 @@ impl TaskCause {
     }
 }
 
+impl TaskCause {
+    /// Returns whether the task was killed at the end of its grace period.
+    pub fn is_kill(self) -> bool {
+        matches!(self, Self::KilledWhileStopping | Self::IgnoredStopSignal)
+    }
+}
+
 impl TaskStatus {
+    /// The message for [`TaskCause::KilledWhileStopping`].
+    pub const KILLED_WHILE_STOPPING: &str = "killed after its grace period";
+    /// The message for [`TaskCause::IgnoredStopSignal`].
+    pub const IGNORED_STOP_SIGNAL: &str = "killed: it ignores its stop signal";
     /// The end of the error for [`TaskCause::OutOfMemory`].
     pub const OUT_OF_MEMORY: &str = ": out of memory";
     /// The message for [`TaskCause::OutOfMemory`] if the task had not reached a limit of its own.

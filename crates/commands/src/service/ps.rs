@@ -298,7 +298,10 @@ fn row(task: &Task, name: String, names: &Names, truncate: bool, now: Timestamp)
     } else {
         format!("{} {since}", human::capitalized(status.state.as_str()))
     };
+    let was_killed = shoal_types::TaskCause::from_text(&status.message)
+        .is_some_and(shoal_types::TaskCause::is_kill);
     let error = match status.err.as_str() {
+        "" if was_killed => format!("\"{}\"", status.message),
         "" => String::new(),
         error => format!("\"{}\"", human::truncated(error, MAX_ERROR, truncate)),
     };

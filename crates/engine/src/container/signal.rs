@@ -1,4 +1,4 @@
-//! Parses signal names (moby `signal.ParseSignal`).
+//! Parses signal names (moby `signal.ParseSignal`), and finds out whether a process handles a signal.
 
 use nix::sys::signal::Signal;
 
@@ -22,6 +22,24 @@ pub fn number(text: &str) -> Option<i32> {
         .map(|signal| signal as i32)
 }
 
+/// Returns whether the process has a handler for `signal`, or blocks it to wait for it, as an init does.
+pub(crate) fn is_handled(pid: u32, signal: i32) -> bool {
+    let read = |file| std::fs::read_to_string(format!("/proc/{pid}/{file}")).unwrap_or_default();
+    // During that wait, the kernel shows the signals as unblocked.
+    let waits = || read("syscall").starts_with(&format!("{} ", nix::libc::SYS_rt_sigtimedwait));
+    handles(&read("status"), signal) || waits()
+}
+
+fn handles(status: &str, signal: i32) -> bool {
+    let masks = status.lines().filter_map(|line| {
+        let mask = line
+            .strip_prefix("SigCgt:")
+            .or_else(|| line.strip_prefix("SigBlk:"))?;
+        u64::from_str_radix(mask.trim(), 16).ok()
+    });
+    (1..=64).contains(&signal) && masks.fold(0, |all, mask| all | mask) >> (signal - 1) & 1 == 1
+}
+
 fn offset_of(text: &str, sign: char) -> Option<i32> {
     if text.is_empty() {
         Some(0)
@@ -33,6 +51,16 @@ fn offset_of(text: &str, sign: char) -> Option<i32> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_caught_or_awaited_signal_is_handled_but_an_ignored_one_is_not() {
+        let status =
+            "SigBlk:\t0000000000000001\nSigIgn:\t0000000000000002\nSigCgt:\t0000000000004000\n";
+        assert_eq!(
+            [1, 2, 3, 15].map(|signal| handles(status, signal)),
+            [true, false, false, true]
+        );
+    }
 
     #[test]
     fn signals_are_found_by_name_and_number() {

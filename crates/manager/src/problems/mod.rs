@@ -15,6 +15,7 @@ mod findings;
 mod follow;
 mod groups;
 mod hosts;
+mod kills;
 mod limits;
 mod memory;
 pub(crate) mod problem;

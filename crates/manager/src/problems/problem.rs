@@ -95,6 +95,7 @@ kinds! {
     ReplicasConcentrated: "replicas_concentrated", "service", critical false;
     TaskUnreachable: "task_unreachable", "service", critical false;
     TaskEnded: "task_ended", "service", critical false;
+    TaskKilled: "task_killed", "service", critical false;
     TaskRepeated: "task_repeated", "service", critical false;
     RequestsFailing: "requests_failing", "service", critical false;
     DeploymentUnfinished: "deployment_unfinished", "stack", critical false;

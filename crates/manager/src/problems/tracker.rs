@@ -84,6 +84,7 @@ impl Tracker {
         // The client of a one-off command reports its failure.
         for service in state.services().filter(|s| !s.spec.is_one_off()) {
             services::check(&mut findings, &mut self.failures, service);
+            super::kills::check(&mut findings, service);
         }
         super::follow::check(&mut findings);
         super::checks::check(&mut findings);

@@ -22,7 +22,7 @@ use shoal_engine::{
         stop_signal,
     },
     datapath::{ContainerEndpoints, HostPort, PortUser},
-    driver::{Flow, Observation, Plan, Recovery, Step, Stop, Workload},
+    driver::{Flow, Observation, Overdue, Plan, Recovery, Step, Stop, Workload},
     image::Image,
     runtime::{ExitStatus, StartError},
 };
@@ -282,6 +282,13 @@ impl Workload for Worker {
                 if let Some(shoal_engine::runtime::Phase::Exited(exit)) = phase {
                     let was_signalled = observed.was_stopped || *self.requests.signalling().await;
                     one_shot::correct(&mut transition, &self.task(), exit, was_signalled);
+                }
+                // Docker reports no error for such a task, and an error would count as a failure.
+                if let (TaskState::Shutdown, Some(overdue)) = (transition.state, observed.overdue) {
+                    transition.message = match overdue {
+                        Overdue::Busy => TaskStatus::KILLED_WHILE_STOPPING,
+                        Overdue::IgnoresSignal => TaskStatus::IGNORED_STOP_SIGNAL,
+                    };
                 }
                 self.enter(transition, phase).await;
                 return Ok(Flow::Unchanged);

@@ -1,6 +1,7 @@
 //! Services and their tasks.
 
 mod gpus;
+mod grace_periods;
 mod health;
 mod lifecycle;
 mod mounts;

@@ -1,6 +1,7 @@
 //! `shoal volume …`.
 
 pub(crate) mod archive;
+pub(crate) mod arrival;
 pub(crate) mod cluster;
 mod failover;
 mod merge;

@@ -1,6 +1,6 @@
 //! `shoal node balance`: shows and applies the moves that the cluster does not make by itself.
 
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use shoal_api_types::{
     client::{Client, Filters},
@@ -19,13 +19,8 @@ use crate::{
     opts::Consent,
     output::{self, Columns, Row, Terminal, table},
     session::Session,
-    volume::cluster::wait_for_move,
+    volume::arrival::{self, PROOF, START_TIMEOUT, is_running},
 };
-
-/// Longer than the leader waits for a moved task to start.
-const START_TIMEOUT: Duration = Duration::from_mins(11);
-/// How long the moved tasks must run before the next move starts.
-const PROOF: Duration = Duration::from_secs(5);
 
 const COLUMNS: Columns = Columns {
     kind: "*formatter.nodeContext",
@@ -148,6 +143,21 @@ async fn apply(session: &Session, plan: &BalancePlan, planned: &BalanceMove) -> 
         planned.services.join(", ")
     ))?;
 
+    if let Some(volume) = planned.volumes.first() {
+        arrival::move_volume(
+            session,
+            volume,
+            (&planned.to, node),
+            &planned.services,
+            false,
+        )
+        .await?;
+        return output::line(format!(
+            "{}: running on {node}",
+            planned.services.join(", ")
+        ));
+    }
+
     let mut earlier = Vec::new();
     for service in &planned.services {
         earlier.push(
@@ -160,40 +170,22 @@ async fn apply(session: &Session, plan: &BalancePlan, planned: &BalanceMove) -> 
         );
     }
 
-    if let Some(volume) = planned.volumes.first() {
-        api.move_volume(volume, &planned.to).await?;
-        wait_for_move(session, volume, (&planned.to, node), false).await?;
-    } else {
-        retry(&Terminal, async |_| {
-            Ok(api.move_task(&planned.task, &planned.to).await?)
-        })
-        .await?;
-    }
+    retry(&Terminal, async |_| {
+        Ok(api.move_task(&planned.task, &planned.to).await?)
+    })
+    .await?;
 
     let from = hostname(plan, &planned.from);
-    let way_back = match planned.volumes.first() {
-        Some(volume) => format!(
-            "\nIts data is on {node} now. To move it back: shoal volume move {volume} {from}"
-        ),
-        None => format!("\nThe cluster runs it on {from} again if that node is available."),
-    };
-
+    let way_back = format!("\nThe cluster runs it on {from} again if that node is available.");
     for (service, earlier) in planned.services.iter().zip(&earlier) {
-        // A finished job or a stopped service has no task that could start again.
-        if planned.volumes.is_empty() || earlier.iter().any(is_running) {
-            wait_for_tasks(api, service, earlier, planned)
-                .await
-                .map_err(|error| {
-                    error.wrap(format!("{service} failed to start on {node}: "), &way_back)
-                })?;
-            output::line(format!("{service}: running on {node}"))?;
-        }
+        wait_for_tasks(api, service, earlier, planned)
+            .await
+            .map_err(|error| {
+                error.wrap(format!("{service} failed to start on {node}: "), &way_back)
+            })?;
+        output::line(format!("{service}: running on {node}"))?;
     }
     Ok(())
-}
-
-fn is_running(task: &Task) -> bool {
-    task.status.state == TaskState::Running && task.desired_state == TaskState::Running
 }
 
 /// Waits until the service has as many running tasks as `earlier`, with a new one on the target.
@@ -203,8 +195,6 @@ async fn wait_for_tasks(
     earlier: &[Task],
     planned: &BalanceMove,
 ) -> Result {
-    // After a volume's move, a service may fail until its database has started.
-    let max_failures = if planned.volumes.is_empty() { 1 } else { 3 };
     // Another run of the command may have started the same move.
     let slot = earlier
         .iter()
@@ -247,10 +237,9 @@ async fn wait_for_tasks(
             since = None;
 
             let is_undone = is_complete && wanted.all(is_running);
-            let failures = new
+            let has_failed = new
                 .clone()
-                .filter(|task| matches!(task.status.state, TaskState::Failed | TaskState::Rejected))
-                .count();
+                .any(|task| matches!(task.status.state, TaskState::Failed | TaskState::Rejected));
             let error = new
                 .find(|task| !task.status.err.is_empty())
                 .map(|task| task.status.err.clone());
@@ -259,7 +248,7 @@ async fn wait_for_tasks(
             } else {
                 "timed out"
             };
-            Ok((is_undone || is_late || failures >= max_failures)
+            Ok((is_undone || is_late || has_failed)
                 .then(|| Some(error.unwrap_or_else(|| fallback.to_owned()))))
         })
         .await?;

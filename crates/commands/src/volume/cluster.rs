@@ -14,7 +14,7 @@ use crate::{
 
 #[derive(Debug, Args)]
 pub(crate) struct MoveArgs {
-    /// Exit without waiting for the move to finish
+    /// Exit without waiting for the move and its tasks, and do not move back if they fail
     #[arg(short, long)]
     detach: bool,
     /// Suppress progress output
@@ -123,19 +123,19 @@ fn status(volume: &SwarmVolume) -> String {
     }
 }
 
-/// Fails unless the volume arrives. The move continues if the command is interrupted.
+/// Fails unless the volume arrives and its tasks run. The move continues if the command is interrupted.
 pub(super) async fn start_move(session: &Session, args: &MoveArgs) -> Result {
     let (api, name) = (&session.api, &args.volume);
     let target = api.node(&node_id(api, &args.node).await?).await?.id;
-    api.move_volume(name, &target).await?;
     if args.detach {
+        api.move_volume(name, &target).await?;
         return output::line(name);
     }
-    wait_for_move(session, name, (&target, &args.node), args.quiet).await
+    super::arrival::move_volume(session, name, (&target, &args.node), &[], args.quiet).await
 }
 
 /// Waits until the volume is on the node with this ID and name.
-pub(crate) async fn wait_for_move(
+pub(super) async fn wait_for_move(
     session: &Session,
     name: &str,
     (target, node): (&str, &str),

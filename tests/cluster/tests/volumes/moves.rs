@@ -87,6 +87,31 @@ fn moving_a_volume_to_another_node_and_back_loses_no_data() {
 }
 
 #[test]
+fn a_volume_moves_back_if_its_task_fails_on_the_new_node() {
+    let cluster = Cluster::formed(1, 1);
+    create_service(&cluster);
+    let manager = cluster.host(0);
+    let script = "echo started >> /data/log; [ $NODE = node2 ] && exec sleep 1000";
+    let update = "service update --detach --stop-grace-period 0s --env-add NODE={{.Node.Hostname}} db --args";
+    let args = format!("sh -c '{script}'");
+    manager.shoal(&update.split(' ').chain([&*args]).collect::<Vec<_>>());
+    wait_started(&cluster, 1, 2);
+
+    let moved = manager.try_shoal(&["volume", "move", "data", "node1"]);
+    let error = moved.refusal("volume move");
+    assert!(
+        error.contains("on node1, db failed to start: task: non-zero exit (1)"),
+        "{error}"
+    );
+    assert!(
+        error.contains("is back on node2 with all writes, and its tasks run"),
+        "{error}"
+    );
+    assert_eq!(cluster.running(0, "db")[0].node, "node2");
+    assert!(log(&cluster, 1).matches("started").count() >= 6);
+}
+
+#[test]
 fn a_volume_is_not_moved_until_the_destination_has_the_image() {
     let cluster = Cluster::formed(1, 2);
     create_service(&cluster);

@@ -14,12 +14,12 @@ use std::{
 };
 
 use shoal_engine::{
-    blueprint::MountPoint,
+    blueprint::{MountPoint, MountSource},
     on_disk, sockets,
-    volumes::{HostPaths, Volumes},
+    volumes::{HostPaths, PROJECT_PART, Volumes},
 };
 use shoal_fs::Durability;
-use shoal_types::{TaskId, behavior::Behavior, object::Task};
+use shoal_types::{TaskId, anonymous, behavior::Behavior, object::Task};
 use tokio::{
     sync::watch,
     task::spawn_blocking,
@@ -67,6 +67,35 @@ impl Place {
             version: volume.epoch,
             is_empty: volume.is_empty(),
         })
+    }
+
+    /// Returns the volume, or each of the anonymous volumes that it holds.
+    pub(crate) fn all_of_volume(volumes: &Volumes, name: &str) -> Vec<Self> {
+        let Some(whole) = Self::of_volume(volumes, name) else {
+            return Vec::new();
+        };
+        if anonymous::generation(name).is_none() {
+            return vec![whole];
+        }
+
+        let entries = fs::read_dir(&whole.directory)
+            .into_iter()
+            .flatten()
+            .flatten();
+        let parts = entries.filter_map(|entry| entry.file_name().into_string().ok());
+        // The files of the project are not the task's work.
+        let parts = parts.filter(|part| !part.ends_with(PROJECT_PART));
+        parts.map(|part| whole.part(&part)).collect()
+    }
+
+    fn part(&self, name: &str) -> Self {
+        let directory = self.directory.join(name);
+        Self {
+            marker: self.marker.with_file_name(format!("{MARKER}-{name}")),
+            version: self.version,
+            is_empty: HostPaths::is_empty(&directory),
+            directory,
+        }
     }
 
     pub(crate) fn of_host(volumes: &Volumes, path: &Path) -> Option<Self> {
@@ -274,10 +303,13 @@ pub(crate) fn initializer(
     task: &Task,
     seen: &Behavior,
 ) -> Option<TaskId> {
-    let place = match mount.host_path() {
+    let place = match (mount.host_path(), &mount.source) {
         _ if mount.read_only => return None,
-        Some(path) => Place::of_host(volumes, path)?,
-        None => Place::of_volume(volumes, mount.volume_name()?)?,
+        (Some(path), _) => Place::of_host(volumes, path)?,
+        (None, MountSource::Volume(used)) if anonymous::generation(&used.name).is_some() => {
+            Place::of_volume(volumes, &used.name)?.part(used.subpath.split('/').next()?)
+        }
+        (None, _) => Place::of_volume(volumes, mount.volume_name()?)?,
     };
     let owner = place.owner(task)?;
     if owner == task.id && !seen.ports.is_empty() {

@@ -18,6 +18,7 @@ mod rehearsals_slow;
 mod round_trips;
 mod stack;
 mod stack_checks;
+mod unpacking;
 
 use std::{fs, process::Stdio};
 

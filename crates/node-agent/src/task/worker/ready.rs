@@ -93,7 +93,7 @@ impl Worker {
         let mounted = self.container.events.subject.volumes.iter();
         let volumes = mounted
             .filter(|volume| !volume.read_only)
-            .filter_map(|volume| Place::of_volume(context.engine.volumes(), &volume.name));
+            .flat_map(|volume| Place::all_of_volume(context.engine.volumes(), &volume.name));
         let directories = host_paths::mounted_by(&task)
             .filter(|(_, read_only)| !read_only)
             .filter_map(|(path, _)| Place::of_host(context.engine.volumes(), path));

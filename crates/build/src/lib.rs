@@ -42,6 +42,7 @@ mod path;
 mod plan;
 mod platforms;
 mod prune;
+mod reclaim;
 mod remote;
 mod request;
 mod run;

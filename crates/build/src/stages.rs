@@ -94,7 +94,13 @@ impl Build {
         }
         let permit = self.shared.running_steps.acquire().await;
         let active = self.begin(number, &stage.from, &counter.next(&stage.from.kind));
-        let base = self.base(&active).await.and_then(|state| {
+        let mut base = self.base(&active).await;
+        if let Err(error) = &base
+            && self.reclaim(error, &active).await
+        {
+            base = self.base(&active).await;
+        }
+        let base = base.and_then(|state| {
             self.charge(state.size() + state.layers.len() * LAYER_BYTES, &active)?;
             Ok(state)
         });
@@ -149,7 +155,13 @@ impl Build {
         // Acquired after the wait for other stages, which need permits themselves.
         let _permit = self.shared.running_steps.acquire().await;
         let active = self.begin(stage, step, position);
-        let done = self.execute(state, step, &active).await;
+        let mut done = self.execute(state, step, &active).await;
+        // These instructions change the state only when they succeed.
+        if let (Err(error), Kind::Run(_) | Kind::Copy(_)) = (&done, &step.kind)
+            && self.reclaim(error, &active).await
+        {
+            done = self.execute(state, step, &active).await;
+        }
         let done = done.and_then(|is_cached| check_limits(state, &active).map(|()| is_cached));
         let is_cached = done.inspect_err(|error| self.report_failure(&active, error))?;
         if !is_cached {

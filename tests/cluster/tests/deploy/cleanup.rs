@@ -95,3 +95,20 @@ fn an_ended_task_loses_a_large_layer_but_keeps_its_log() {
     }
     shoal(host, "system df");
 }
+
+#[test]
+fn a_build_removes_unused_cache_before_it_fails_for_lack_of_space() {
+    let host = Host::new().unwrap().with_disk(260).unwrap().into_local();
+    cluster_tests::line::load_busybox(&host);
+    let context = host.path("context");
+    std::fs::create_dir(&context).unwrap();
+
+    // Each layer stays in the cache. Unpacking keeps 128 MiB free, so five cannot fit.
+    for version in 0..5 {
+        let text =
+            format!("FROM busybox:1\nRUN busybox yes {version} | busybox head -c 24000000 >/big");
+        std::fs::write(format!("{context}/Dockerfile"), text).unwrap();
+        shoal(&host, &format!("build --tag big {context}"));
+        shoal(&host, "rmi big");
+    }
+}

@@ -1,7 +1,7 @@
 //! `shoal swarm …`.
 
 mod ca;
-pub(crate) mod defaults;
+mod defaults;
 mod encryption;
 mod lock;
 
@@ -290,9 +290,6 @@ async fn init(session: &Session, args: &InitArgs) -> Result {
         output::line("The daemon is rootless, so no other node can join this swarm.")?;
     } else {
         print_join_help(session, &node, args).await?;
-    }
-    if output::is_terminal() && !args.force_new_cluster {
-        output::note(defaults::OFFER);
     }
 
     if args.settings.autolock == Some(true) {

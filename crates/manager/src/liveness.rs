@@ -137,11 +137,6 @@ fn restarts_for(status: &NodeStatus, wall: Timestamp) -> Duration {
     if is_restarting { left } else { Duration::ZERO }
 }
 
-/// Returns whether the node is down after an orderly shutdown.
-pub(crate) fn was_shut_down(status: &NodeStatus) -> bool {
-    status.state == NodeState::Down && status.cause() == Some(NodeCause::ShutDown)
-}
-
 /// Returns whether `status` already reflects the node's disconnection notice.
 pub(crate) fn is_noted(status: &NodeStatus, farewell: Farewell) -> bool {
     match farewell {

@@ -105,8 +105,7 @@ async fn run_pass(store: Store, hub: Arc<Hub>, transfer: Transfer) {
 
 /// Makes the target fetch the images of the tasks that the move will stop.
 ///
-/// Only a requested move fails. An automatic move keeps trying, because its failure would stop the tasks of a drained node,
-/// and would eventually make those with the policy `prefer` start without their data.
+/// Only a requested move fails. An automatic move keeps trying, because its failure would stop the tasks of a drained node.
 async fn fetch_images(store: &Store, hub: &Hub, moving: Move) -> Result<(), Failure> {
     let mut backoff = Backoff::new(RETRY, MAX_IMAGE_RETRY);
     'attempt: loop {

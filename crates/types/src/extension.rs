@@ -87,7 +87,7 @@ extensions! {
     pub struct ClusterExtensions {
         /// The highest feature level that any write has required. Nodes that do not support it cannot join or connect.
         1 => feature_level: FeatureLevel, level EXTENSIONS;
-        /// The volume policy of services that set none; `None` selects `prefer`.
+        /// The volume policy of services that set none; `None` selects `follow`.
         2 => volume_policy: Option<VolumePolicy>, level DATA;
         3 => router: RouterSettings, level ROUTES;
         4 => router_keys: RouterKeys, level ROUTES;

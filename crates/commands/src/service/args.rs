@@ -170,7 +170,7 @@ pub(crate) struct Common {
     /// Working directory inside the container
     #[arg(short, long, value_name = "string")]
     pub(crate) workdir: Option<String>,
-    /// Placement when the node with the volumes is drained or lost: "prefer", "follow", "stay" or "any" (default: the cluster's)
+    /// Placement when the node with the volumes is drained or lost: "follow", "stay" or "any" (default: the cluster's)
     #[arg(long, value_name = "string")]
     pub(crate) volume_policy: Option<VolumePolicy>,
     /// With "one", a task starts only after its predecessor is known to have ended: "one" or "many" (default)

@@ -1,4 +1,4 @@
-//! The two defaults that a production swarm changes: the volume policy and the size of logs.
+//! The swarm's defaults for services: the volume policy and the size of logs.
 
 use clap::Args;
 use shoal_api_types::{client::Client, convert::options, wire::SwarmSpec};
@@ -7,20 +7,14 @@ use shoal_types::{
     units::{self, Base},
 };
 
-use crate::{
-    error::{CliError, Result},
-    output,
-};
-
-pub(super) const OFFER: &str = "For production, let tasks wait for their volumes, and limit the logs:\n    \
-    shoal swarm update --volume-policy follow --log-limit 30m";
+use crate::error::{CliError, Result};
 
 #[derive(Debug, Clone, Copy, Args)]
 pub(crate) struct Defaults {
     /// Size of each container's log if it has no "max-size" (e.g. "30m"; 0 for no limit)
     #[arg(long, value_name = "bytes", value_parser = log_size)]
     log_limit: Option<u64>,
-    /// Volume policy of services that set none: "prefer" (default), "follow", "stay" or "any"
+    /// Volume policy of services that set none: "follow" (default), "stay" or "any"
     #[arg(long, value_name = "string")]
     volume_policy: Option<VolumePolicy>,
 }
@@ -31,11 +25,6 @@ fn log_size(text: &str) -> std::result::Result<u64, &'static str> {
 }
 
 impl Defaults {
-    const PRODUCTION: Self = Self {
-        log_limit: Some(30_000_000),
-        volume_policy: Some(VolumePolicy::Follow),
-    };
-
     pub(super) fn apply(self, spec: &mut SwarmSpec) {
         spec.task_defaults.log_limit = self.log_limit.or(spec.task_defaults.log_limit);
         if let Some(policy) = self.volume_policy {
@@ -52,27 +41,5 @@ impl Defaults {
             ));
         }
         Ok(())
-    }
-}
-
-/// Sets both defaults of a new swarm for a person at a terminal. A script may rely on the released
-/// defaults, so it gets only the command.
-pub(crate) async fn set_up(api: &Client) {
-    let apply = async {
-        super::change(api, None, |swarm| {
-            Defaults::PRODUCTION.apply(&mut swarm.spec);
-        })
-        .await?;
-        Defaults::PRODUCTION.verify(api).await
-    };
-
-    let is_interactive =
-        output::is_terminal() && std::io::IsTerminal::is_terminal(&std::io::stdin());
-    if is_interactive && apply.await.is_ok() {
-        output::note(
-            "Tasks wait for their volumes, and each container keeps 30 MB of logs. To change that, see: shoal swarm update --help",
-        );
-    } else {
-        output::note(OFFER);
     }
 }

@@ -315,13 +315,8 @@ fn place(state: &State, service: &Service, job: &mut ServiceSpec) {
             || spec.extensions.protects_volumes
             || !claimable_volumes(spec).is_empty()
             || mounts.iter().any(has_home));
-    // With `prefer`, a command would give up the data of a node that is down. With a claim, it
-    // would attract the replicas of a service that has a copy on each node.
-    job.extensions.volume_policy = Some(if follows {
-        policy.max(VolumePolicy::Follow)
-    } else {
-        VolumePolicy::Any
-    });
+    // With a claim, a command would attract the replicas of a service that has a copy on each node.
+    job.extensions.volume_policy = Some(if follows { policy } else { VolumePolicy::Any });
 
     let groups = ServiceGroup::all(state);
     if groups

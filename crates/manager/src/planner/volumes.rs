@@ -175,15 +175,6 @@ impl Planner {
 
     fn push_claims(&mut self, draft: &mut Draft, claims: Vec<VolumeChange>) {
         for change in claims {
-            if let VolumeChange::Claim { name, home, .. } = &change
-                && let Some(volume) = draft.state.volume(name).filter(|v| v.body.has_data)
-                && let Some(former) = volume.body.home.filter(|former| former != home)
-            {
-                tracing::warn!(
-                    volume = %name, %home, %former,
-                    "claiming a volume on another node without its data; the former home keeps its copy"
-                );
-            }
             self.push(draft, Change::Volume(change));
         }
     }

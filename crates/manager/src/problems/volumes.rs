@@ -335,10 +335,10 @@ fn check_left_behind(
         all => format!("other copies are on {}", list(all)),
     };
 
-    // With a stricter policy than `prefer`, only a user's command replaces an earlier claim.
+    // Unless the policy is `any`, only a user's command replaces an earlier claim.
     let is_selected = is_ordered
         && claim.is_some_and(|claim| claim.was_found)
-        && state.volume_policy(&service.spec) > VolumePolicy::Prefer;
+        && state.volume_policy(&service.spec) != VolumePolicy::Any;
     let (user, home, word) = (&service.spec.name, node_name(state, home), quoted(name));
     let (kind, advice) = if is_selected {
         (ProblemKind::VolumeCopyUnused, String::new())

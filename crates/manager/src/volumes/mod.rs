@@ -39,7 +39,6 @@ pub use self::{
     error::VolumeError,
     fence::writers::knows_sent_copies,
     homes::request::{release_volume, set_volume_home},
-    mounts::claimable_volumes,
     moves::{
         request::move_volume,
         transfers::{Discard, Transfer, TransferredVolume, discards, transfers},
@@ -62,7 +61,10 @@ pub(crate) use self::{
         directories::directory_records,
         merge,
     },
-    mounts::{claims_volumes, has_named_volumes, requests_protection, used as used_volumes},
+    mounts::{
+        claimable_volumes, claims_volumes, has_named_volumes, requests_protection,
+        used as used_volumes,
+    },
     moves::{
         arrivals::{arrivals, required_images},
         plan::{Step, advance_moves, settle},

@@ -58,7 +58,7 @@ fn claimable(mount: &Mount, mode: ServiceMode) -> Option<&str> {
 }
 
 /// Returns the volumes that the tasks of `spec` claim unless its policy is `any`. Templates are not expanded.
-pub fn claimable_volumes(spec: &ServiceSpec) -> Vec<String> {
+pub(crate) fn claimable_volumes(spec: &ServiceSpec) -> Vec<String> {
     let mounts = spec.task.container.mounts.iter();
     let names = mounts.filter_map(|mount| claimable(mount, spec.mode));
     names.map(str::to_owned).collect()

@@ -65,7 +65,7 @@ impl State {
         let policy: VolumePolicy = own.or_else(label).or(default).unwrap_or_default();
 
         let mut mounts = spec.task.container.mounts.iter();
-        if policy < VolumePolicy::Follow && mounts.any(|mount| self.is_protected(mount)) {
+        if policy == VolumePolicy::Any && mounts.any(|mount| self.is_protected(mount)) {
             return VolumePolicy::Follow;
         }
         policy

@@ -9,10 +9,9 @@ use serde::{Deserialize, Serialize};
 pub enum VolumePolicy {
     /// Tasks ignore homes, as in Swarm.
     Any,
-    /// The volume moves on a drain. If it cannot, or its home is lost, the task starts without the data.
-    #[default]
-    Prefer,
     /// The volume moves on a drain. If it cannot, or its home is lost, the task waits.
+    #[default]
+    #[serde(alias = "Prefer")]
     Follow,
     /// The volume moves only by request, and the task waits for its home.
     Stay,
@@ -21,11 +20,12 @@ pub enum VolumePolicy {
 impl VolumePolicy {
     /// The service label that sets the policy.
     pub const LABEL: &str = "shoal.volumes";
+    /// Another name of `follow`. It once let a task start without its data, and stored labels have it.
+    pub const PREFER: &str = "prefer";
 
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Any => "any",
-            Self::Prefer => "prefer",
             Self::Follow => "follow",
             Self::Stay => "stay",
         }
@@ -40,15 +40,30 @@ impl fmt::Display for VolumePolicy {
 
 /// The text is not the name of a policy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("expected prefer, follow, stay or any")]
+#[error("expected follow, stay or any")]
 pub struct ParseVolumePolicyError;
 
 impl FromStr for VolumePolicy {
     type Err = ParseVolumePolicyError;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let mut all = [Self::Any, Self::Prefer, Self::Follow, Self::Stay].into_iter();
+        if text == Self::PREFER {
+            return Ok(Self::Follow);
+        }
+        let mut all = [Self::Any, Self::Follow, Self::Stay].into_iter();
         all.find(|policy| policy.as_str() == text)
             .ok_or(ParseVolumePolicyError)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_default_and_a_stored_prefer_wait_for_the_data() {
+        let stored: VolumePolicy = serde_json::from_str("\"Prefer\"").unwrap();
+        let all = [VolumePolicy::default(), stored, "prefer".parse().unwrap()];
+        assert_eq!(all, [VolumePolicy::Follow; 3]);
     }
 }

@@ -176,15 +176,3 @@ fn the_documented_commands_send_alerts_to_a_webhook() {
     host.operate(&heartbeat, &[("MONITOR_URL", url("/ping").as_str())]);
     contains_all(&receiver.wait("/ping", "").head, &["GET /ping"]);
 }
-
-#[test]
-fn the_examples_in_the_production_checklist_are_valid() {
-    let [set_policy] = examples("docs/production.md");
-    let mut host = Host::local();
-
-    host.operate(&set_policy, &[]);
-    let swarm = host.api("GET", "/swarm", None);
-    assert_eq!(swarm["Spec"]["Labels"]["shoal.volumes"], "follow");
-
-    assert_eq!(swarm["Spec"]["TaskDefaults"]["LogLimit"], 30_000_000);
-}

@@ -428,7 +428,6 @@ fn every_reference_in_the_manual_points_to_something_that_exists() {
         "docs/operations.md",
         "docs/postgres-upgrade.md",
         "docs/previews.md",
-        "docs/production.md",
         "docs/recover.md",
         "docs/routing.md",
         "docs/schedules.md",

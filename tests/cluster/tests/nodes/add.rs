@@ -46,10 +46,6 @@ fn a_new_swarm_accepts_vxlan_only_from_its_nodes() {
     let output = servers.try_shoal(&["node", "add", "admin@node1", "root@node2"]);
     let passed = "node2: passed: start, names, outbound, overlay, published port";
     assert!(output.stderr.contains(passed), "{output:?}");
-    assert!(
-        output.stderr.contains("--volume-policy follow"),
-        "{output:?}"
-    );
     assert_eq!(servers.shoal(&["service", "ls", "-q"]), "");
     assert_eq!(
         output.success("node add"),
@@ -95,15 +91,4 @@ fn adding_a_node_shows_why_the_ssh_login_failed() {
         .try_shoal(&["node", "add", "root@node1"])
         .refusal("node add");
     assert!(error.contains("Log in as ubuntu."), "{error}");
-}
-
-#[test]
-fn a_swarm_that_is_created_on_a_terminal_gets_the_production_defaults() {
-    let servers = Servers::new(1);
-    let line = "script -qec 'shoal node add --no-check --no-packages root@node1' /dev/null";
-    let output = servers.try_sh(line).success("node add");
-    assert!(output.contains("keeps 30 MB of logs"), "{output}");
-
-    let spec = servers.shoal(&["info", "--format", "{{json .Swarm.Cluster.Spec}}"]);
-    assert!(spec.contains(r#""shoal.volumes":"follow""#), "{spec}");
 }

@@ -301,13 +301,16 @@ fn a_manager_can_administer_volumes_on_other_nodes() {
     };
     refused(
         &create("--label shoal.volumes=folow"),
-        "expected prefer, follow, stay or any",
+        "expected follow, stay or any",
     );
     refused(&create("--label shoal.writers=1"), "expected one or many");
 
     let created =
         create("--name app --constraint node.role==worker --mount source=data,target=/data");
-    contains_all(&created.stderr, &["volume data", "shoal.volumes=follow"]);
+    assert!(
+        created.status.success() && created.stderr.is_empty(),
+        "{created:?}"
+    );
     listed("node2|ready|app|node2");
     let before = cluster.wait_running(0, "app", 1);
     shoal(
@@ -346,10 +349,6 @@ fn a_manager_can_administer_volumes_on_other_nodes() {
     shoal(host, "service scale --detach app=1");
     assert_eq!(cluster.wait_running(0, "app", 1)[0].node, "node2");
 
-    shoal(host, "swarm update --volume-policy follow");
-    let created = create("--name other --mount source=more,target=/data");
-    assert!(
-        created.status.success() && !created.stderr.contains("shoal.volumes"),
-        "{created:?}"
-    );
+    let created = create("--name cache --label shoal.volumes=prefer");
+    contains_all(&created.stderr, &["prefer is the same as follow"]);
 }

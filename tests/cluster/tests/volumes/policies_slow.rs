@@ -18,7 +18,7 @@ fn the_volume_policy_decides_whether_a_task_is_rescheduled() {
 
     shoal("node update --availability pause node1");
     for options in [
-        "--name db --volume-policy follow --mount source=db-{{.Task.Slot}},target=/data",
+        "--name db --mount source=db-{{.Task.Slot}},target=/data",
         "--name cache --mount source=cache,target=/data",
         "--name writer --volume-policy any --writers one --mount source=shared,target=/data",
     ] {
@@ -32,6 +32,8 @@ fn the_volume_policy_decides_whether_a_task_is_rescheduled() {
     cluster.isolate(&[1]);
     wait_reason("db", "its volume db-1 is on node2, which is down");
     wait_reason("writer", "may still be running on node2");
+    wait_reason("cache", "shoal volume release cache");
+    shoal("volume release cache");
     assert_eq!(node_of("cache"), "node1");
 
     cluster.heal();

@@ -89,13 +89,9 @@ pub(crate) fn specialize(spec: &mut ServiceSpec, rng: &mut StdRng) {
             spec.labels.insert(label, "one".to_owned());
         }
         _ => {
-            let policies = [
-                VolumePolicy::Follow,
-                VolumePolicy::Follow,
-                VolumePolicy::Stay,
-                VolumePolicy::Prefer,
-            ];
-            spec.extensions.volume_policy = policies.choose(rng).copied();
+            let (follow, stay) = (Some(VolumePolicy::Follow), Some(VolumePolicy::Stay));
+            let policies = [follow, follow, stay, None];
+            spec.extensions.volume_policy = policies.choose(rng).copied().flatten();
             let replicas = rng.random_range(1..=2);
             spec.mode = ServiceMode::Replicated { replicas };
             spec.task.container.stop_grace = Duration::from_secs(1);

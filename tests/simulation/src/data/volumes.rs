@@ -8,7 +8,7 @@ use shoal_raft_store::State;
 use shoal_types::{
     NodeId,
     object::{FirstUse, NodeDescription, Service, Task, VolumeCopy},
-    spec::{Mount, MountKind, ServiceMode, ServiceSpec, VolumePolicy},
+    spec::{Mount, MountKind, ServiceMode, ServiceSpec},
     template,
 };
 
@@ -133,8 +133,7 @@ impl World {
         needs_manager(task) || claims.any(|claim| is_sent(&claim.name))
     }
 
-    /// Checks that a starting task sees all earlier writes, and is its volume's only writer. Volume
-    /// policies that allow data loss are exempt.
+    /// Checks that a starting task sees all earlier writes, and is its volume's only writer.
     pub(crate) fn open_volumes(&mut self, host: usize, task: &Task) {
         if self.scenario == Scenario::Projects {
             return self.open_shared_volumes(host, task);
@@ -145,9 +144,7 @@ impl World {
                 format!("{} has no claim", task.name()),
             );
         }
-        let service = self.witness.state().service(&task.service);
-        let policy = service.and_then(|service| service.spec.extensions.volume_policy);
-        let is_strict = matches!(policy, Some(VolumePolicy::Follow | VolumePolicy::Stay));
+        let is_strict = self.witness.state().service(&task.service).is_some();
         for name in task.extensions.volumes.iter().map(|claim| &claim.name) {
             if is_strict {
                 let all = self.ledger.writes.entry(name.clone()).or_default();

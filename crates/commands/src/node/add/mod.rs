@@ -354,11 +354,6 @@ async fn add(
     if listed_members > 0 {
         network.verify(&hosts).await?;
     }
-    if is_new_swarm && matches!(purpose, Purpose::Add { .. }) {
-        crate::swarm::defaults::set_up(&swarm.api)
-            .boxed_local()
-            .await;
-    }
     purpose.finish(&swarm.api, servers).boxed_local().await
 }
 

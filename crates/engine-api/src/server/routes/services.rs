@@ -6,14 +6,13 @@ use axum::{
 };
 use http::{HeaderMap, StatusCode};
 use shoal_manager::{
-    ControlError, State as Cluster, abandoned_tasks, claimable_volumes, inherit_from_service,
+    ControlError, State as Cluster, abandoned_tasks, inherit_from_service,
     limit_stored_credentials, mark_restored,
 };
 use shoal_types::{
     NetworkId, TaskState,
-    format::FeatureLevel,
     object::{Kind, NodeState, Service},
-    spec::{Availability, ContainerOptions, ServiceMode, ServiceSpec, Zone},
+    spec::{Availability, ContainerOptions, ServiceMode, ServiceSpec, VolumePolicy, Zone},
 };
 
 use super::{
@@ -211,10 +210,7 @@ pub(crate) async fn create(
     set_origin(&state, &headers, None, &mut spec);
     check_runnable(&spec)?;
     let route_warning = route_labels::apply(&state, None, &mut spec)?;
-    for warning in route_warning
-        .into_iter()
-        .chain(volume_warning(&state, &spec))
-    {
+    for warning in route_warning.into_iter().chain(volume_warning(&spec)) {
         warnings.get_or_insert_default().push(warning);
     }
     if let Some(confinement) = caller.confinement() {
@@ -239,20 +235,13 @@ pub(crate) async fn create(
     Ok((StatusCode::CREATED, Json(created)).into_response())
 }
 
-/// Warns that a service can start without its data, unless the user has chosen a volume policy.
-fn volume_warning(state: &Cluster, spec: &ServiceSpec) -> Option<String> {
-    let default = state.cluster()?.extensions.volume_policy;
-    let is_chosen = spec.extensions.volume_policy.or(default).is_some()
-        || state.volume_policy(spec) >= shoal_types::spec::VolumePolicy::Follow;
-    if is_chosen || state.nodes().nth(1).is_none() || !state.supports(FeatureLevel::DATA) {
-        return None;
-    }
-    let volume = claimable_volumes(spec).into_iter().next()?;
-    Some(format!(
-        "if the node that has the volume {volume} is lost, service {} starts on another node with an empty or outdated volume. \
-         To wait for the data instead, set the service label shoal.volumes=follow",
-        spec.name
-    ))
+/// Warns a user who may expect `prefer` to start a task without its data.
+fn volume_warning(spec: &ServiceSpec) -> Option<String> {
+    let policy = spec.labels.get(VolumePolicy::LABEL)?;
+    (policy == VolumePolicy::PREFER).then(|| {
+        "the volume policy prefer is the same as follow: tasks wait for their data. For a cache, use any"
+            .to_owned()
+    })
 }
 
 pub(crate) async fn update(

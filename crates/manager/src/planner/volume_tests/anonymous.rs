@@ -40,7 +40,7 @@ fn update(world: &mut World) {
 #[test]
 fn an_update_keeps_each_replica_with_its_volume() {
     let mut world = World::current();
-    let names = create(&mut world, 2, VolumePolicy::Prefer, &[]);
+    let names = create(&mut world, 2, VolumePolicy::Follow, &[]);
     let nodes = world.running("app");
     assert_ne!(nodes[0], nodes[1]);
 
@@ -52,7 +52,7 @@ fn an_update_keeps_each_replica_with_its_volume() {
 fn an_update_spreads_replicas_together_with_their_volumes() {
     let mut world = World::current();
     world.set_availability(3, Availability::Pause);
-    let names = create(&mut world, 3, VolumePolicy::Prefer, &[]);
+    let names = create(&mut world, 3, VolumePolicy::Follow, &[]);
     world.set_availability(3, Availability::Active);
 
     update(&mut world);
@@ -105,9 +105,26 @@ fn a_single_replica_with_the_policy_follow_waits_for_its_node() {
 }
 
 #[test]
+fn a_single_replica_waits_for_a_removed_node_until_its_volume_is_released() {
+    let mut world = World::current();
+    let names = create(&mut world, 1, VolumePolicy::default(), &[]);
+    let home = world.running("app")[0];
+
+    world.set_state(home, NodeState::Down);
+    let id = crate::testing::node_id(home);
+    world.commit(vec![shoal_raft_store::Change::RemoveNode { id }]);
+    world.wait(600);
+    assert!(world.reason("app").contains("was removed"));
+
+    world.commit(crate::volumes::release_volume(&world.state, &names[0]).unwrap());
+    world.settle();
+    assert_eq!(world.running("app").len(), 1);
+}
+
+#[test]
 fn the_first_compose_task_goes_to_the_volumes_of_its_predecessor() {
     let mut world = World::current();
-    let mut old = spec("app", 1, VolumePolicy::Prefer, &[]);
+    let mut old = spec("app", 1, VolumePolicy::Follow, &[]);
     old.update.order = UpdateOrder::StartFirst;
     world.create(old);
     let task = world.state.tasks().next().unwrap().clone();
@@ -138,7 +155,7 @@ fn a_task_waits_if_its_node_is_lost_after_only_the_named_volume_has_moved() {
 #[test]
 fn a_restored_manager_does_not_use_a_copy_that_was_sent_away() {
     let mut world = World::current();
-    let names = create(&mut world, 1, VolumePolicy::Prefer, &[]);
+    let names = create(&mut world, 1, VolumePolicy::Follow, &[]);
     let from = world.running("app")[0];
     // A node gives its copy the epoch before it sends it.
     let epoch = world.volume(&names[0]).epoch;
@@ -153,7 +170,7 @@ fn a_restored_manager_does_not_use_a_copy_that_was_sent_away() {
 #[test]
 fn project_files_allow_start_first_and_still_follow_their_task() {
     let mut world = World::current();
-    let names = create(&mut world, 1, VolumePolicy::Prefer, &[]);
+    let names = create(&mut world, 1, VolumePolicy::Follow, &[]);
     let home = world.running("app")[0];
     let order = |world: &World| {
         crate::orchestrate::update_order(&world.state, world.state.service_named("app").unwrap())

@@ -8,7 +8,7 @@ use shoal_types::{
     object::{BackupConfig, BackupSettings, NodeState, Sensitive},
     spec::{
         Bind, Mount, MountKind, Retention, STACK_LABEL, ServiceMode, ServiceSpec,
-        VolumePolicy::{Any, Prefer},
+        VolumePolicy::{Any, Follow},
     },
     wire::backup::Target,
 };
@@ -47,7 +47,7 @@ fn with_backups() -> World {
 
 /// Returns a service of the stack `app`, whose project has its data in `/srv/data`.
 fn service(name: &str, volumes: &[&str], paths: &[&str]) -> ServiceSpec {
-    let mut spec = spec(name, 1, Prefer, volumes);
+    let mut spec = spec(name, 1, Follow, volumes);
     spec.labels.insert(STACK_LABEL.to_owned(), "app".to_owned());
     spec.labels
         .insert(DATA_PATHS_LABEL.to_owned(), r#"["/srv/data"]"#.to_owned());

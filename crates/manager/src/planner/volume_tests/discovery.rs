@@ -3,22 +3,19 @@
 use shoal_types::{
     format::FeatureLevel,
     object::{FirstUse, NodeState},
-    spec::{
-        Availability, RestartCondition,
-        VolumePolicy::{Follow, Prefer},
-    },
+    spec::{Availability, RestartCondition, VolumePolicy::Follow},
 };
 
 use super::{
     request_move, set_home,
-    world::{World, spec},
+    world::{World, spec, unset},
 };
 
 #[test]
 fn an_existing_volume_is_found_and_several_need_a_choice() {
     let mut world = World::new(3);
     world.store(3, "other", Some(0));
-    world.create(spec("web", 1, Prefer, &["other"]));
+    world.create(spec("web", 1, Follow, &["other"]));
     assert_eq!(world.running("web"), [3]);
     world.store(2, "data", Some(0));
     world.store(3, "data", Some(0));
@@ -34,7 +31,7 @@ fn run_unclaimed(world: &mut World, name: &str, node: u32) {
     for other in others() {
         world.set_availability(other, Availability::Pause);
     }
-    world.create(spec(name, 1, Prefer, &["data"]));
+    world.create(unset(name, &["data"]));
     world.store(node, "data", Some(0));
     for other in others() {
         world.set_availability(other, Availability::Active);
@@ -84,7 +81,7 @@ fn a_new_service_claims_the_copy_that_another_service_uses() {
     world.store(1, "data", Some(0));
     run_unclaimed(&mut world, "db", 2);
     upgrade(&mut world);
-    world.create(spec("backup", 1, Prefer, &["data"]));
+    world.create(spec("backup", 1, Follow, &["data"]));
     world.update("db", |spec| spec.task.force_update += 1);
     assert_eq!([world.running("db"), world.running("backup")], [[2], [2]]);
 }
@@ -104,25 +101,36 @@ fn services_that_use_different_unclaimed_copies_keep_them() {
 }
 
 #[test]
-fn only_prefer_recreates_a_found_volume_that_vanishes_before_its_first_task() {
-    for (policy, holders) in [(Follow, 3..=3), (Follow, 2..=3), (Prefer, 3..=3)] {
+fn a_found_volume_that_vanishes_before_its_first_task_is_not_created_again() {
+    for holders in [3..=3, 2..=3] {
         let mut world = World::new(3);
         for node in holders {
             world.store(node, "data", Some(0));
         }
         world.set_availability(3, Availability::Pause);
-        let mut db = spec("db", 1, policy, &["data"]);
-        if policy == Follow {
-            db.task.restart.condition = RestartCondition::None;
-        }
+        let mut db = unset("db", &["data"]);
+        db.task.restart.condition = RestartCondition::None;
         world.create(db);
         set_home(&mut world, 3);
         world.store(3, "data", None);
         world.settle();
         world.set_availability(3, Availability::Active);
-        assert_eq!(world.home("data"), 3);
-        assert_eq!(world.stored(3, "data").is_some(), policy == Prefer);
-        assert_eq!(world.running("db").len(), usize::from(policy == Prefer));
+        assert_eq!((world.home("data"), world.stored(3, "data")), (3, None));
+        assert!(world.running("db").is_empty());
+    }
+}
+
+#[test]
+fn empty_copies_and_those_that_the_constraints_exclude_need_no_choice() {
+    for (filled, pin, expected) in [(0..=0, None, 1), (3..=3, None, 3), (1..=3, Some(2), 2)] {
+        let mut world = World::current();
+        for node in 1..=3 {
+            world.edit_copy(node, "data", |copy| copy.is_empty = !filled.contains(&node));
+        }
+        let mut db = unset("db", &["data"]);
+        db.task.placement.constraints = pin.map(super::on_node).unwrap_or_default();
+        world.create(db);
+        assert_eq!(world.running("db"), [expected]);
     }
 }
 

@@ -6,7 +6,7 @@ use shoal_types::{
     spec::{
         Availability, Bind, Mount, MountKind, RestartCondition, STACK_LABEL, ServiceMode,
         ServiceSpec, UpdateOrder,
-        VolumePolicy::{Any, Follow, Prefer, Stay},
+        VolumePolicy::{Any, Follow, Stay},
     },
 };
 
@@ -429,11 +429,7 @@ fn a_group_waits_for_its_lost_home_until_the_volume_is_released() {
 
 #[test]
 fn the_policy_applies_to_a_group_that_cannot_leave_a_drained_node() {
-    for (policy, reason) in [
-        (Follow, "disk full"),
-        (Stay, "policy is stay"),
-        (Prefer, ""),
-    ] {
+    for (policy, reason) in [(Follow, "disk full"), (Stay, "policy is stay")] {
         let mut db = member("db", 1, &["data"]);
         db.extensions.volume_policy = Some(policy);
         let mut world = deployed(&[db]);
@@ -443,15 +439,8 @@ fn the_policy_applies_to_a_group_that_cannot_leave_a_drained_node() {
             world.fail_transfers();
         }
 
-        if policy == Prefer {
-            assert_eq!(world.running("db"), [world.home("data")]);
-        } else {
-            assert!(
-                world.reason("db").contains(reason),
-                "{}",
-                world.reason("db")
-            );
-        }
+        let actual = world.reason("db");
+        assert!(actual.contains(reason), "{actual}");
     }
 }
 

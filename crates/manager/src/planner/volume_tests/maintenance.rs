@@ -5,7 +5,7 @@ use shoal_types::{
     object::NodeState,
     spec::{
         Availability, ServiceMode, UpdateOrder,
-        VolumePolicy::{self, Follow, Prefer},
+        VolumePolicy::{self, Follow},
     },
     wire::Farewell,
 };
@@ -52,7 +52,7 @@ fn a_drain_stops_start_first_replicas_for_the_move() {
 #[test]
 fn a_move_replaces_the_empty_copy_of_a_global_reader() {
     for mut world in databases(Follow) {
-        let mut backup = spec("backup", 1, Prefer, &["data"]);
+        let mut backup = spec("backup", 1, Follow, &["data"]);
         backup.mode = ServiceMode::Global;
         backup.task.container.mounts[0].read_only = true;
         world.create(backup);
@@ -72,23 +72,19 @@ fn a_move_replaces_the_empty_copy_of_a_global_reader() {
 }
 
 #[test]
-fn prefer_waits_ten_minutes_for_a_home_that_was_shut_down() {
-    for mut world in databases(Prefer) {
+fn a_task_waits_without_a_limit_for_a_home_that_was_shut_down() {
+    for mut world in databases(Follow) {
         shut_down(&mut world, 1);
-        world.wait(590);
-        assert!(world.reason("db").contains("was shut down"));
+        world.wait(3600);
+        assert!(world.reason("db").contains("node-1, which is down"));
         world.set_state(1, NodeState::Ready);
         assert_eq!(world.running("db"), [1]);
-
-        shut_down(&mut world, 1);
-        world.wait(601);
-        assert_eq!(world.running("db"), [2]);
     }
 }
 
 #[test]
 fn restored_managers_wait_for_the_target_of_an_unknown_move() {
-    for mut world in databases(Prefer) {
+    for mut world in databases(Follow) {
         let epoch = world.volume("data").epoch;
         world.edit_copy(1, "data", |copy| copy.was_sent = true);
         world.settle();
@@ -169,7 +165,7 @@ fn managers_restored_to_the_last_pass_of_a_move_wait_for_its_target() {
 
 #[test]
 fn restored_managers_do_not_choose_between_two_used_copies() {
-    for mut world in databases(Prefer) {
+    for mut world in databases(Follow) {
         mark_restored(&mut world);
         world.store(3, "data", Some(world.volume("data").epoch + 5000));
         world.settle();

@@ -22,11 +22,11 @@ use shoal_types::{
     object::{MovePhase, NodeState},
     spec::{
         Availability, RestartCondition, Role, ServiceMode, UpdateOrder,
-        VolumePolicy::{self, Any, Follow, Prefer, Stay},
+        VolumePolicy::{self, Any, Follow, Stay},
     },
 };
 
-use self::world::{World, spec};
+use self::world::{World, spec, unset};
 use crate::{
     images::ImagePlan,
     testing::{self, node_id},
@@ -69,8 +69,8 @@ fn on_node(n: u32) -> Vec<String> {
 
 #[test]
 fn updates_and_other_services_go_to_the_home() {
-    let mut world = database(Prefer);
-    let mut backup = spec("backup", 1, Prefer, &["data"]);
+    let mut world = database(Follow);
+    let mut backup = spec("backup", 1, Follow, &["data"]);
     backup.task.container.mounts[0].read_only = true;
     world.create(backup);
     for force_update in 1..4 {
@@ -83,7 +83,7 @@ fn updates_and_other_services_go_to_the_home() {
 #[test]
 fn only_exclusive_local_volumes_in_an_upgraded_cluster_are_claimed() {
     let mut old = World::new(2);
-    old.create(spec("db", 1, Prefer, &["data"]));
+    old.create(spec("db", 1, Follow, &["data"]));
     assert_eq!(
         (old.running("db").len(), old.state.volumes().count()),
         (1, 0)
@@ -104,7 +104,7 @@ fn only_exclusive_local_volumes_in_an_upgraded_cluster_are_claimed() {
 #[test]
 fn with_older_nodes_a_task_prefers_the_node_of_its_predecessor() {
     let mut world = World::new(2);
-    world.create(spec("db", 1, Prefer, &["data"]));
+    world.create(spec("db", 1, Follow, &["data"]));
     world.set_availability(1, Availability::Drain);
     let last = world.running("db");
     assert!(last == [2] || last == [3]);
@@ -212,9 +212,22 @@ fn follow_and_stay_wait_for_a_lost_home_until_the_volume_is_released() {
 }
 
 #[test]
-fn prefer_leaves_a_lost_home_and_never_overwrites_its_copy() {
-    let mut world = database(Prefer);
+fn a_service_without_a_policy_waits_for_a_lost_home() {
+    for is_compose in [false, true] {
+        let (mut world, mut db) = (World::current(), unset("db", &["data"]));
+        db.extensions.compose = is_compose;
+        world.create(db);
+        world.set_state(1, NodeState::Down);
+        world.wait(3600);
+        assert!(world.reason("db").contains("shoal volume release data"));
+    }
+}
+
+#[test]
+fn the_copy_of_a_released_volume_is_never_overwritten() {
+    let mut world = database(Follow);
     world.set_state(1, NodeState::Down);
+    release(&mut world).unwrap();
     assert_eq!(world.running("db"), [2]);
     world.set_state(1, NodeState::Ready);
     let refused = request_move(&mut world, "data", 1);
@@ -228,34 +241,6 @@ fn prefer_leaves_a_lost_home_and_never_overwrites_its_copy() {
     set_home(&mut world, 1);
     assert_eq!(world.running("db"), [1]);
     assert_eq!(volumes::discards(&world.state, later), []);
-}
-
-#[test]
-fn prefer_recreates_a_vanished_volume_without_superseding_the_retained_copy() {
-    let mut world = database(Prefer);
-    request_move(&mut world, "data", 2).unwrap();
-    world.finish_moves();
-    world.update("db", |spec| {
-        spec.mode = ServiceMode::Replicated { replicas: 0 };
-    });
-    world.store(2, "data", None);
-    world.update("db", |spec| {
-        spec.mode = ServiceMode::Replicated { replicas: 1 };
-    });
-    assert_eq!(world.running("db"), [2]);
-    assert!(
-        !world
-            .volume("data")
-            .supersedes(world.stored(1, "data").unwrap())
-    );
-}
-
-#[test]
-fn a_strict_user_keeps_other_services_from_abandoning_the_volume() {
-    let mut world = database(Follow);
-    world.create(spec("tool", 1, Prefer, &["data"]));
-    world.set_state(1, NodeState::Down);
-    assert_eq!(world.reason("tool"), world.reason("db"));
 }
 
 #[test]
@@ -280,27 +265,25 @@ fn a_requested_move_restarts_a_task_whatever_its_restart_policy() {
 }
 
 #[test]
-fn after_three_failed_moves_prefer_starts_empty_and_follow_keeps_trying() {
-    for policy in [Prefer, Follow] {
-        let mut world = database(policy);
-        world.set_availability(1, Availability::Drain);
-        for _ in 0..2 {
-            world.fail_transfers();
-            assert_eq!((world.home("data"), world.transfers().len()), (1, 0));
-            world.wait(10);
-        }
+fn after_three_failed_moves_a_task_waits_and_the_move_is_tried_again() {
+    let mut world = database(Follow);
+    world.set_availability(1, Availability::Drain);
+    for _ in 0..2 {
         world.fail_transfers();
-        if policy == Follow {
-            assert!(world.reason("db").contains("it cannot move: disk full"));
-            world.wait(20);
-            world.finish_moves();
-        }
-        assert_eq!(world.running("db"), [world.home("data")]);
-        let has_moved = world
-            .volume("data")
-            .supersedes(world.stored(1, "data").unwrap());
-        assert_eq!(has_moved, policy == Follow);
+        assert_eq!((world.home("data"), world.transfers().len()), (1, 0));
+        world.wait(10);
     }
+    world.fail_transfers();
+    assert!(world.reason("db").contains("it cannot move: disk full"));
+
+    world.wait(20);
+    world.finish_moves();
+    assert_eq!(world.running("db"), [world.home("data")]);
+    assert!(
+        world
+            .volume("data")
+            .supersedes(world.stored(1, "data").unwrap())
+    );
 }
 
 #[test]
@@ -330,7 +313,7 @@ fn losing_the_target_in_the_final_pass_restarts_the_task_on_the_source() {
 
 #[test]
 fn a_new_constraint_moves_the_volume() {
-    let mut world = database(Prefer);
+    let mut world = database(Follow);
     world.update("db", |spec| spec.task.placement.constraints = on_node(3));
     assert_eq!(world.running("db"), [1]);
     world.finish_moves();
@@ -346,7 +329,7 @@ fn a_new_constraint_moves_the_volume() {
 fn a_shared_volume_moves_when_the_constraints_of_all_its_users_have_changed() {
     let mut world = World::new(3);
     for name in ["app", "sidecar"] {
-        let mut user = spec(name, 1, Prefer, &["data"]);
+        let mut user = unset(name, &["data"]);
         user.task.placement.constraints = on_node(1);
         world.create(user);
     }
@@ -368,7 +351,7 @@ fn a_shared_volume_moves_when_the_constraints_of_all_its_users_have_changed() {
 fn services_on_different_nodes_may_use_one_name_as_in_swarm() {
     let mut world = World::new(3);
     for n in 1..=3 {
-        let mut member = spec(&format!("etcd{n}"), 1, Prefer, &["data"]);
+        let mut member = unset(&format!("etcd{n}"), &["data"]);
         member.task.placement.constraints = on_node(n);
         world.create(member);
     }
@@ -376,6 +359,10 @@ fn services_on_different_nodes_may_use_one_name_as_in_swarm() {
         assert_eq!(world.running(&format!("etcd{n}")), [n]);
     }
     assert_eq!(world.transfers(), []);
+
+    world.set_state(1, NodeState::Down);
+    world.update("etcd2", |spec| spec.task.force_update += 1);
+    assert_eq!((world.running("etcd2"), world.home("data")), (vec![2], 1));
 }
 
 #[test]

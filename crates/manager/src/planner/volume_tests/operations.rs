@@ -6,7 +6,7 @@ use shoal_types::{
     object::{NodeState, OperationPhase, OperationSource},
     spec::{
         Availability, MountKind, Protect, ServiceSpec,
-        VolumePolicy::{Follow, Prefer},
+        VolumePolicy::{Any, Follow},
     },
 };
 
@@ -155,7 +155,7 @@ fn the_volumes_of_one_task_are_restored_together() {
 fn a_failed_first_restore_holds_tasks_until_a_release() {
     let mut world = World::current();
     restore(&mut world, "data").unwrap();
-    world.create(spec("db", 1, Prefer, &["data"]));
+    world.create(spec("db", 1, Follow, &["data"]));
     answer(&mut world, Err("wrong key"));
     world.wait(3600);
     assert!(world.reason("db").contains("has not been restored"));
@@ -175,7 +175,7 @@ fn a_missing_volume_has_no_snapshot_during_its_restore() {
 #[test]
 fn replicas_share_the_home_of_a_protected_volume() {
     let mut world = World::current();
-    let mut web = spec("web", 3, Prefer, &["data"]);
+    let mut web = spec("web", 3, Any, &["data"]);
     set_protection(&mut web, true);
     world.create(web);
     assert_eq!(world.running("web"), [1, 1, 1]);

@@ -7,7 +7,7 @@ use shoal_types::{
     object::{FaultKind, Homes, HomesState, ManagerStatus, NodeFault, NodeState},
     spec::{
         Availability, Role, ServiceMode,
-        VolumePolicy::{Prefer, Stay},
+        VolumePolicy::{Follow, Stay},
     },
 };
 
@@ -29,7 +29,7 @@ fn cluster() -> World {
         world.commit(vec![Change::UpdateNodeSpec { id, version, spec }]);
     }
 
-    world.create(spec("db", 1, Prefer, &["data", "wal"]));
+    world.create(spec("db", 1, Follow, &["data", "wal"]));
     assert_eq!(world.running("db"), [1]);
     world
 }
@@ -168,7 +168,7 @@ fn the_plan_names_what_cannot_move() {
             });
         }),
         ("service big fits on no other", |world| {
-            let mut big = spec("big", 3, Prefer, &[]);
+            let mut big = spec("big", 3, Follow, &[]);
             big.task.reservations.memory_bytes = 600 << 20;
             world.create(big);
         }),
@@ -202,7 +202,7 @@ fn the_last_copy_of_an_image_delays_the_release() {
                 .insert(id.clone(), CopyStatus::Present);
         });
     };
-    let mut idle = spec("idle", 0, Prefer, &[]);
+    let mut idle = spec("idle", 0, Follow, &[]);
     idle.task.container.image = format!("idle@{id}");
     idle.task.extensions.image_origin = Some(node_id(1));
     world.create(idle);
@@ -220,7 +220,7 @@ fn a_stateless_replica_runs_until_its_successor_does() {
     advance(&mut world, &Action::Set(Availability::Drain));
     world.set_availability(2, Availability::Pause);
     world.set_availability(3, Availability::Pause);
-    world.create(spec("web", 2, Prefer, &[]));
+    world.create(spec("web", 2, Follow, &[]));
 
     world.set_availability(1, Availability::Drain);
     assert_eq!(world.running("web"), [1, 1]);
@@ -231,7 +231,7 @@ fn a_stateless_replica_runs_until_its_successor_does() {
 #[test]
 fn a_removed_constraint_is_no_obstacle() {
     let mut world = cluster();
-    let mut web = spec("web", 1, Prefer, &[]);
+    let mut web = spec("web", 1, Follow, &[]);
     web.task.placement.constraints = on_node(1);
     world.create(web);
     world.update("web", |spec| spec.task.placement.constraints.clear());

@@ -46,6 +46,13 @@ pub(super) fn spec(name: &str, replicas: u64, policy: VolumePolicy, names: &[&st
     spec
 }
 
+/// Returns a single replica that has chosen no policy.
+pub(super) fn unset(name: &str, names: &[&str]) -> ServiceSpec {
+    let mut spec = spec(name, 1, VolumePolicy::Follow, names);
+    spec.extensions.volume_policy = None;
+    spec
+}
+
 pub(super) fn number(node: NodeId) -> u32 {
     (1..=3).find(|n| node_id(*n) == node).unwrap()
 }

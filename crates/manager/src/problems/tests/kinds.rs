@@ -11,10 +11,7 @@ use shoal_types::{
         File, IssuedCertificate, NodeState, RunOutcome, RunStep, Secret, Sensitive, UpdateState,
         UpdateStatus, VolumeCopy,
     },
-    spec::{
-        FailureAction, RestartCondition, Route, Schedule, ServiceMode, ServiceSpec, Times,
-        VolumePolicy,
-    },
+    spec::{FailureAction, RestartCondition, Route, Schedule, ServiceMode, ServiceSpec, Times},
     wire::{RouterStatus, TaskUsage},
 };
 
@@ -517,8 +514,8 @@ fn a_volume_is_listed_while_a_task_waits_for_it_or_has_left_it_behind() {
 }
 
 /// Returns the problem after the first node has become the home. `copies` has the number and the epoch of each holder.
-fn problem_after_claim(policy: VolumePolicy, copies: &[(u32, u64)]) -> String {
-    let mut world = World::new(1, |spec| spec.extensions.volume_policy = Some(policy));
+fn problem_after_claim(copies: &[(u32, u64)]) -> String {
+    let mut world = World::new(1, |_| {});
     for &(node, epoch) in copies {
         let (id, mut description) = (node_id(node), Box::new(testing::node(node).description));
         let copy = VolumeCopy {
@@ -547,7 +544,7 @@ fn copies_that_were_left_behind_are_listed_newest_first() {
         ([(2, 3), (3, 5)], "node-3, node-2 (newest first)"),
         ([(2, 5), (3, 3)], "node-2, node-3 (newest first)"),
     ] {
-        let problem = problem_after_claim(VolumePolicy::Follow, &copies);
+        let problem = problem_after_claim(&copies);
         assert!(problem.starts_with("volume_left_behind/"), "{problem}");
         assert!(problem.contains(holders), "{problem}");
     }
@@ -556,14 +553,9 @@ fn copies_that_were_left_behind_are_listed_newest_first() {
 #[test]
 fn no_switch_is_advised_after_a_user_has_selected_a_copy() {
     let copies = [(1, 5), (2, 3)];
-    let selected = problem_after_claim(VolumePolicy::Follow, &copies);
+    let selected = problem_after_claim(&copies);
     assert!(selected.starts_with("volume_copy_unused/"), "{selected}");
     assert!(!selected.contains("volume home"), "{selected}");
-
-    // This task may have fallen back to an outdated copy by itself.
-    let unknown = problem_after_claim(VolumePolicy::Prefer, &copies);
-    assert!(unknown.starts_with("volume_left_behind/"), "{unknown}");
-    assert!(!unknown.contains("volume home data node-2"), "{unknown}");
 }
 
 #[test]

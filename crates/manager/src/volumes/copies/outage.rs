@@ -1,15 +1,10 @@
-//! Decides whether a task waits for a home that it cannot use.
-
-use std::time::Duration;
+//! Explains why a task waits for a home that it cannot use.
 
 use shoal_raft_store::State;
-use shoal_types::{NodeId, TaskStatus, Timestamp, object::NodeState};
+use shoal_types::{NodeId, TaskStatus, object::NodeState};
 
 use super::replication::replica_nodes;
-use crate::{liveness, volumes::nodes::node_name};
-
-/// How many minutes the policy `prefer` waits for a home that announced its shutdown.
-const REBOOT_MINUTES: u64 = 10;
+use crate::volumes::nodes::node_name;
 
 /// Describes a node that is down or was removed.
 pub(crate) fn problem(state: &State, node: NodeId) -> Option<&'static str> {
@@ -19,25 +14,8 @@ pub(crate) fn problem(state: &State, node: NodeId) -> Option<&'static str> {
     }
 }
 
-/// Returns why a task waits for the volume `name`, or `None` if it starts without the data.
-/// `problem` describes the home. The leader's periodic pass ends the wait for a reboot.
-pub(crate) fn wait(
-    state: &State,
-    name: &str,
-    home: NodeId,
-    problem: &str,
-    is_strict: bool,
-    now: Timestamp,
-) -> Option<String> {
-    let may_return = state.node(&home).is_some_and(|node| {
-        liveness::was_shut_down(&node.status)
-            && now.since(node.status.since) < Duration::from_mins(REBOOT_MINUTES)
-    });
-    let problem = match (is_strict, may_return) {
-        (true, _) => problem.to_owned(),
-        (false, true) => format!("was shut down and has {REBOOT_MINUTES} minutes to return"),
-        (false, false) => return None,
-    };
+/// Returns why a task waits for the volume `name`. `problem` describes the home.
+pub(crate) fn wait(state: &State, name: &str, home: NodeId, problem: &str) -> String {
     let has_replica = state
         .volume(name)
         .is_some_and(|volume| replica_nodes(volume).next().is_some());
@@ -46,10 +24,8 @@ pub(crate) fn wait(
     } else {
         "To start without the data: shoal volume release"
     };
-    Some(format!(
-        "{}, which {problem}. {remedy} {name}",
-        location(state, name, home)
-    ))
+    let location = location(state, name, home);
+    format!("{location}, which {problem}. {remedy} {name}")
 }
 
 pub(crate) fn location(state: &State, name: &str, node: NodeId) -> String {

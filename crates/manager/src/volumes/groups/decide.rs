@@ -56,8 +56,6 @@ pub(crate) struct Decision {
     pub(crate) change: Option<VolumeChange>,
     pub(crate) retry_at: Option<Timestamp>,
     pub(super) survey: Survey,
-    /// The volumes whose data the policy `prefer` gives up.
-    pub(super) abandoned: BTreeSet<String>,
 }
 
 impl Decision {
@@ -148,7 +146,6 @@ impl<'a> GroupPlanner<'a> {
             group,
             guests: guests.collect(),
             survey: Survey::of(self.state, group),
-            abandoned: BTreeSet::new(),
             change: None,
             retry_at: None,
         }
@@ -162,7 +159,6 @@ impl<'a> GroupPlanner<'a> {
             change: case.change,
             retry_at: case.retry_at,
             survey: case.survey,
-            abandoned: case.abandoned,
         };
         if let Progress::Settled(node) | Progress::Moving(node) = decision.progress {
             self.room.book(group, node);
@@ -179,7 +175,6 @@ struct Case<'a> {
     /// The services outside the group that follow its volumes.
     guests: Vec<User<'a>>,
     survey: Survey,
-    abandoned: BTreeSet<String>,
     change: Option<VolumeChange>,
     retry_at: Option<Timestamp>,
 }
@@ -200,11 +195,7 @@ impl<'a> Case<'a> {
             return Progress::Waiting(reason);
         }
 
-        let progress = self.advance();
-        if matches!(progress, Progress::Blocked(_)) && !self.is_strict() {
-            return self.leave_drained_data().unwrap_or(progress);
-        }
-        progress
+        self.advance()
     }
 
     /// Aborts a move whose cause is gone, unless it has stopped tasks already.
@@ -228,52 +219,20 @@ impl<'a> Case<'a> {
         Progress::Settled(moving.from)
     }
 
-    /// Returns why the group waits for a node that is down or was removed. With the policy
-    /// `prefer`, it abandons the volumes of that node instead.
-    fn unreachable_data(&mut self) -> Option<String> {
-        let (state, now) = (self.state, self.planner.now);
+    /// Returns why the group waits for a node that is down or was removed.
+    fn unreachable_data(&self) -> Option<String> {
+        let state = self.state;
         for node in self.survey.pinned() {
             if let Some(problem) = outage::problem(state, node) {
                 return Some(self.explain_pin(node, problem));
             }
         }
 
-        let mut lost = Vec::new();
-        for (name, nodes) in &self.survey.volumes {
-            let Some(&node) = nodes.first() else { continue };
-            if let Some(problem) = outage::problem(state, node) {
-                if let Some(reason) =
-                    outage::wait(state, name, node, problem, self.is_strict(), now)
-                {
-                    return Some(reason);
-                }
-                lost.push(name.clone());
-            }
-        }
-        self.abandon(lost);
-        None
-    }
-
-    /// Continues without the volumes that cannot leave a drained node, if that finds a home.
-    fn leave_drained_data(&mut self) -> Option<Progress> {
-        let before = (self.survey.volumes.clone(), self.abandoned.clone());
-        let volumes = before.0.iter();
-        let stuck = volumes.filter(|(_, nodes)| nodes.iter().any(|node| self.is_drained(*node)));
-        self.abandon(stuck.map(|(name, _)| name.clone()).collect());
-
-        let progress = self.advance();
-        if matches!(progress, Progress::Blocked(_)) {
-            (self.survey.volumes, self.abandoned) = before;
-            return None;
-        }
-        Some(progress)
-    }
-
-    fn abandon(&mut self, names: Vec<String>) {
-        for name in names {
-            self.survey.volumes.insert(name.clone(), BTreeSet::new());
-            self.abandoned.insert(name);
-        }
+        self.survey.volumes.iter().find_map(|(name, nodes)| {
+            let node = *nodes.first()?;
+            let problem = outage::problem(state, node)?;
+            Some(outage::wait(state, name, node, problem))
+        })
     }
 
     /// Chooses the home, and starts to move the volumes of one other node there.
@@ -411,7 +370,7 @@ impl<'a> Case<'a> {
         if let Some(path) = self.survey.pin_against(node.id) {
             return Some(format!("the {path} is not on {host}"));
         }
-        if let Some(name) = self.older_copy(node).filter(|_| self.is_strict()) {
+        if let Some(name) = self.older_copy(node) {
             return Some(format!(
                 "{host} has an older copy of the volume {name}. Remove that copy, or use it: \
                  shoal volume home {name} {host}"
@@ -554,14 +513,6 @@ impl<'a> Case<'a> {
                 })
         });
         deadlines.max()
-    }
-
-    /// Returns whether any user forbids starting without the data.
-    fn is_strict(&self) -> bool {
-        let members = self.group.members.iter().map(|member| &member.user);
-        members
-            .chain(&self.guests)
-            .any(|user| user.policy > VolumePolicy::Prefer)
     }
 
     fn is_drained(&self, node: NodeId) -> bool {

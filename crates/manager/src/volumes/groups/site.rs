@@ -72,9 +72,8 @@ impl Decision {
                 .volume(&name)
                 .filter(|volume| volume.body.home == Some(node));
             let need = match (at_home, nodes.first()) {
-                (Some(volume), _) => need_at_home(state, task, volume, node, Some(policy)),
+                (Some(volume), _) => need_at_home(state, task, volume, node),
                 (None, None) => Need::Claim,
-                _ if self.abandoned.contains(&name) => Need::Claim,
                 _ if nodes.contains(&node) || matches!(self.progress, Progress::Split(_)) => {
                     Need::Untracked
                 }
@@ -82,11 +81,10 @@ impl Decision {
             };
             match need {
                 Need::Wait(reason) => return Err(reason),
-                Need::Found(_) => needs.insert(name, Need::Claim),
                 need => needs.insert(name, need),
             };
         }
-        Ok((node, Placement::of_member(needs, policy)))
+        Ok((node, Placement::of_member(needs)))
     }
 
     /// Explains why a task waits that the scheduler refused on `node`.

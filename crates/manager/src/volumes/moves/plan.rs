@@ -12,8 +12,7 @@
 //!
 //! A move is aborted if a transfer fails, either node is down, or the target is drained. A node
 //! also refuses the final pass while another container uses the volume. An automatic move is
-//! retried with backoff. After three failures, a task with the policy `prefer` starts elsewhere
-//! without its data.
+//! retried with backoff.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -43,7 +42,7 @@ use crate::{
     },
 };
 
-/// After this many failed moves, a task with the policy `prefer` starts without its data.
+/// After this many failed moves, the volume counts as unable to move.
 const ATTEMPTS: u32 = 3;
 /// The delay after the first failed move. It doubles with each further failure.
 const RETRY_DELAY: Duration = Duration::from_secs(4);

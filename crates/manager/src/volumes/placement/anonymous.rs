@@ -36,13 +36,22 @@ pub(crate) fn copies<'a>(
     })
 }
 
+/// Returns the volume's home if that node was removed. Only the record then remembers the data.
+fn removed_home(state: &State, volume: &Volume) -> Option<NodeId> {
+    volume.body.home.filter(|home| state.node(home).is_none())
+}
+
 /// Returns whether the tasks of `service` pass anonymous volumes on.
 pub(crate) fn are_inherited(state: &State, service: &Service) -> bool {
     let spec = &service.spec;
     if !spec.extensions.compose && stack_of(&spec.labels).is_none() {
         return false;
     }
-    copies(state, &service.anonymous_prefix()).next().is_some()
+    let prefix = service.anonymous_prefix();
+    copies(state, &prefix).next().is_some()
+        || state
+            .volumes_with_prefix(&prefix)
+            .any(|volume| removed_home(state, volume).is_some())
         || (spec.extensions.compose && state.nodes().any(|node| has_task_volumes(node, service)))
 }
 
@@ -135,6 +144,9 @@ impl<'a> Inheritance<'a> {
     /// Returns the volume and its home, if the data is reachable, or else why the task waits.
     pub(crate) fn volume(&self) -> Result<Option<(&'a Volume, &'a Node)>, String> {
         let state = self.state;
+        if let Some((volume, home)) = self.on_removed_node() {
+            return Err(outage::wait(state, &volume.name, home, "was removed"));
+        }
         let Some((name, _)) = self.newest() else {
             return Ok(None);
         };
@@ -165,9 +177,8 @@ impl<'a> Inheritance<'a> {
             let may_wait = self.is_essential()
                 && !self.has_lost_named_data(home)
                 && !copy.is_some_and(|copy| copy.is_empty);
-            let is_strict = self.policy() > VolumePolicy::Prefer;
-            let reason = outage::wait(state, name, home.id, "is down", is_strict, self.now);
-            return reason.filter(|_| may_wait).map_or(Ok(None), Err);
+            let reason = may_wait.then(|| outage::wait(state, name, home.id, "is down"));
+            return reason.map_or(Ok(None), Err);
         }
         if home.status.state != NodeState::Ready {
             return Err(format!(
@@ -178,6 +189,21 @@ impl<'a> Inheritance<'a> {
 
         let exists = copy.is_some() || self.now.since(volume.body.since) < REPORT_TIMEOUT;
         Ok(exists.then_some((volume, home)))
+    }
+
+    /// Returns the slot's newest generation and its home, if the task waits for that removed node.
+    /// If the task has a named volume, that one decides instead.
+    fn on_removed_node(&self) -> Option<(&'a Volume, NodeId)> {
+        let state = self.state;
+        let volume: &Volume = state
+            .volumes_with_prefix(&self.task.anonymous_prefix())
+            .last()?;
+        let home = removed_home(state, volume)?;
+
+        let is_needed = self.is_essential()
+            && self.newest().is_none_or(|(name, _)| *name <= volume.name)
+            && mounts::names(self.task).all(|name| state.volume(&name).is_none());
+        is_needed.then_some((volume, home))
     }
 
     /// Returns the node whose per-task volumes the slot's first generation can take over.

@@ -45,8 +45,6 @@ pub(crate) enum Site {
 pub(crate) enum Need {
     /// The task uses the volume of whichever node it runs on, as in Swarm.
     Untracked,
-    /// Like `Untracked`, but the slot's last task used the volume of this node.
-    Near(NodeId),
     /// The task claims the volume on whichever node it runs on.
     Claim,
     /// The volume on this node must be claimed before the task is placed.
@@ -60,8 +58,6 @@ pub(crate) enum Need {
 pub(crate) struct Placement {
     /// By volume name, with whether the task may claim the volume.
     needs: BTreeMap<String, (Need, bool)>,
-    policy: VolumePolicy,
-    is_single: bool,
 }
 
 impl Placement {
@@ -74,7 +70,7 @@ impl Placement {
         now: Timestamp,
     ) -> Option<Self> {
         let volumes = mounts::claimable_by_name(task, service.spec.mode);
-        let policy = state.volume_policy(&service.spec);
+        let has_own_policy = service.spec.extensions.volume_policy.is_some();
         let is_bound = volumes
             .iter()
             .any(|(name, may_claim)| *may_claim || state.volume(name).is_some());
@@ -88,7 +84,7 @@ impl Placement {
                 index,
                 task,
                 request: &request,
-                policy,
+                has_own_policy,
                 name: &name,
                 may_claim,
                 now,
@@ -98,20 +94,16 @@ impl Placement {
         });
         Some(Self {
             needs: needs.collect(),
-            policy,
-            is_single: mounts::is_single(service.spec.mode),
         })
     }
 
     /// Returns the placement of a task whose group has chosen its node.
-    pub(crate) fn of_member(needs: BTreeMap<String, Need>, policy: VolumePolicy) -> Self {
+    pub(crate) fn of_member(needs: BTreeMap<String, Need>) -> Self {
         Self {
             needs: needs
                 .into_iter()
                 .map(|(name, need)| (name, (need, true)))
                 .collect(),
-            policy,
-            is_single: false,
         }
     }
 
@@ -134,26 +126,21 @@ impl Placement {
     }
 
     pub(crate) fn site(&self, state: &State, index: &NodeIndex, task: &Task) -> Site {
-        let (mut homes, mut near) = (Vec::new(), None);
+        let mut homes = Vec::new();
         for (name, (need, may_claim)) in &self.needs {
             match need {
                 Need::Wait(reason) => return Site::Wait(reason.clone()),
                 Need::Found(node) => return Site::Wait(location(state, name, *node)),
                 Need::Home(node) => homes.push((*may_claim, name, *node)),
-                Need::Near(node) => near = Some(*node),
                 Need::Untracked | Need::Claim => {}
             }
         }
         // A volume that the task may claim counts more than one that it shares.
         homes.sort_by_key(|(may_claim, ..)| !*may_claim);
-        let Some(&(may_claim, name, home)) = homes.first() else {
-            return near.map_or_else(
-                || self.site_without_home(state, index, task),
-                Site::Preferred,
-            );
+        let Some(&(_, name, home)) = homes.first() else {
+            return self.site_without_home(state, index, task);
         };
-        let is_strict = self.policy > VolumePolicy::Prefer;
-        if is_strict && let Some((_, other, node)) = homes.iter().find(|(.., node)| *node != home) {
+        if let Some((_, other, node)) = homes.iter().find(|(.., node)| *node != home) {
             return Site::Wait(format!(
                 "{}, but {}. To move it: shoal volume move {other} {}",
                 location(state, name, home),
@@ -161,14 +148,10 @@ impl Placement {
                 node_name(state, home)
             ));
         }
-        if is_strict || may_claim || self.is_single {
-            Site::Home(home, location(state, name, home))
-        } else {
-            Site::Preferred(home)
-        }
+        Site::Home(home, location(state, name, home))
     }
 
-    /// A task that gives up its data should start empty rather than on an outdated copy. With `prefer` it may do either.
+    /// After a release, a task starts empty rather than on an outdated copy.
     fn site_without_home(&self, state: &State, index: &NodeIndex, task: &Task) -> Site {
         let names: Vec<&String> = self
             .unclaimed()
@@ -193,14 +176,14 @@ impl Placement {
         });
         match ranks.min() {
             Some((None, _, rank)) => Site::Preferred(rank.node),
-            Some((Some(name), _, rank)) if self.policy > VolumePolicy::Prefer => {
+            Some((Some(name), _, rank)) => {
                 let node = node_name(state, rank.node);
                 Site::Wait(format!(
                     "every suitable node has an older copy of its volume {name}. Remove the copy on {node}, \
                      or use it: shoal volume home {name} {node}"
                 ))
             }
-            _other => Site::Anywhere,
+            None => Site::Anywhere,
         }
     }
 
@@ -259,13 +242,12 @@ fn last_user<'a>(state: &'a State, task: &Task, name: &str) -> Option<&'a Task> 
     Some(&**last)
 }
 
-/// Returns the node of the slot's copy of a split volume, unless that is the home. A task that may
-/// not start without its data stays there until the copies are merged.
-fn own_copy(state: &State, task: &Task, name: &str, policy: VolumePolicy) -> Option<NodeId> {
+/// Returns the node of the slot's copy of a split volume, unless that is the home. The task stays
+/// there until the copies are merged.
+fn own_copy(state: &State, task: &Task, name: &str) -> Option<NodeId> {
     let home = state.volume(name)?.body.home?;
     let last = last_user(state, task, name)?.node?;
     let is_kept = last != home
-        && policy > VolumePolicy::Prefer
         && state.supports(FeatureLevel::PROJECTS)
         && split::holders(state, name).contains(&last);
     is_kept.then_some(last)
@@ -305,32 +287,13 @@ fn claim(
     }
 }
 
-/// Returns whether a task with `policy`, or any other user of the volume, forbids starting without the data.
-fn is_strict(state: &State, volume: &Volume, policy: VolumePolicy) -> bool {
-    let others = users(state, volume).into_iter().map(|user| user.policy);
-    volume.extensions.protect.is_some() || others.fold(policy, Ord::max) > VolumePolicy::Prefer
-}
-
-/// Returns the role of a volume for a task that can run on its home. `policy` is the task's, if it
-/// may claim the volume.
-pub(crate) fn need_at_home(
-    state: &State,
-    task: &Task,
-    volume: &Volume,
-    home: NodeId,
-    policy: Option<VolumePolicy>,
-) -> Need {
+/// Returns the role of a volume for a task that can run on its home.
+pub(crate) fn need_at_home(state: &State, task: &Task, volume: &Volume, home: NodeId) -> Need {
     if let Some(reason) = outdated(state, volume).or_else(|| obstructed_move(state, task, home)) {
         return Need::Wait(reason);
     }
     if volume.pending_promotion().is_some() {
         return Need::Wait(outage::moving(&volume.name, &node_name(state, home)));
-    }
-    if has_vanished(state, task, volume, home)
-        && policy.is_some_and(|policy| !is_strict(state, volume, policy))
-    {
-        // A new claim keeps the empty volume from superseding the copies on other nodes.
-        return Need::Found(home);
     }
 
     match stopping_predecessor(state, task, home, &volume.name) {
@@ -342,28 +305,14 @@ pub(crate) fn need_at_home(
     }
 }
 
-/// Returns whether the home has lost the data. Its report may lag, so it must also have rejected a task.
-fn has_vanished(state: &State, task: &Task, volume: &Volume, home: NodeId) -> bool {
-    let is_claim =
-        |claim: &VolumeClaim| claim.name == volume.name && claim.epoch == volume.body.epoch;
-    let is_other = |epoch| volume.body.has_data && epoch != volume.body.epoch;
-    let copy = state
-        .node(&home)
-        .and_then(|home| copy_on(home, &volume.name));
-    volume.body.must_exist()
-        && copy.is_none_or(|copy| is_other(copy.epoch))
-        && state.tasks_of(task.service).any(|task| {
-            task.status.state == TaskState::Rejected && task.extensions.volumes.iter().any(is_claim)
-        })
-}
-
 /// One volume of the task that is being placed.
 struct Mounted<'a> {
     state: &'a State,
     index: &'a NodeIndex,
     task: &'a Task,
     request: &'a Request,
-    policy: VolumePolicy,
+    /// The service has chosen its policy, so it does not expect Swarm's volume on each node.
+    has_own_policy: bool,
     name: &'a str,
     may_claim: bool,
     now: Timestamp,
@@ -371,7 +320,7 @@ struct Mounted<'a> {
 
 impl Mounted<'_> {
     fn need(&self) -> Need {
-        if let Some(node) = own_copy(self.state, self.task, self.name, self.policy) {
+        if let Some(node) = own_copy(self.state, self.task, self.name) {
             return Need::Home(node);
         }
         let Some(volume) = self.state.volume(self.name) else {
@@ -388,15 +337,18 @@ impl Mounted<'_> {
             let mut copies = self.state.volume_copies(self.name);
             return match copies.find(|(_, copy)| copy.epoch == volume.body.epoch) {
                 Some((node, _)) if self.may_claim => Need::Found(node.id),
-                _none => self.lost(volume, id, "was removed"),
+                _none => self.lost(id, "was removed"),
             };
         };
         if copy_on(home, self.name).is_some_and(|copy| copy.has_options) {
             // A user has replaced the volume with one on shared storage.
             return Need::Untracked;
         }
+        if self.is_namesake(volume, home) {
+            return Need::Untracked;
+        }
         if home.status.state == NodeState::Down {
-            return self.lost(volume, id, "is down");
+            return self.lost(id, "is down");
         }
         let is_usable = !is_drained(home) && self.request.suits(home);
         if let Some(moving) = volume.body.moving
@@ -408,8 +360,16 @@ impl Mounted<'_> {
         if !is_usable {
             return self.displaced(volume, home);
         }
-        let policy = self.may_claim.then_some(self.policy);
-        need_at_home(self.state, self.task, volume, id, policy)
+        need_at_home(self.state, self.task, volume, id)
+    }
+
+    /// Returns whether the service means another volume of this name. In Swarm, services that are
+    /// bound to different nodes may use one name for different data.
+    fn is_namesake(&self, volume: &Volume, home: &Node) -> bool {
+        !self.has_own_policy
+            && !self.request.suits(home)
+            && !volume.body.users.contains_key(&self.task.service_name)
+            && !users(self.state, volume).is_empty()
     }
 
     /// The volume does not bind the task to a node.
@@ -438,33 +398,62 @@ impl Mounted<'_> {
             .filter(|node| self.is_used_on(node.id))
             .collect();
         let last = last_user(self.state, self.task, self.name).and_then(|last| last.node);
-        match used.as_slice() {
-            [] => {}
-            [only] if last == Some(only.id) || self.request.suits(only) => {
+        match (used.as_slice(), last) {
+            ([only], _) if last == Some(only.id) || self.request.suits(only) => {
                 return Need::Found(only.id);
             }
             // A claim would take another service away from its data.
-            _ if self.policy == VolumePolicy::Prefer => {
-                return last.map_or(Need::Untracked, Need::Near);
+            ([_, ..], Some(last)) if used.iter().any(|node| node.id == last) => {
+                return Need::Home(last);
             }
             _ => {}
         }
-        if self.policy == VolumePolicy::Prefer {
-            let suitable = holders.iter().filter(|node| self.request.suits(node));
-            let best = suitable.min_by_key(|node| {
-                let info = self.index.get(node.id);
-                let fits = info.is_some_and(|i| self.request.rejected_by(self.index, i).is_none());
-                (!fits, self.index.rank(self.task.service, node.id, 0))
-            });
-            return best.map_or(Need::Claim, |node| Need::Found(node.id));
+
+        let mut suitable = holders.clone();
+        suitable.retain(|node| self.request.suits(node));
+        if !self.has_own_policy && suitable.iter().all(|node| !self.is_used_on(node.id)) {
+            if !used.is_empty() {
+                return Need::Untracked;
+            } else if suitable.is_empty() {
+                return Need::Claim;
+            }
         }
         if let [only] = holders.as_slice() {
             return Need::Found(only.id);
+        }
+        match suitable.as_slice() {
+            [only] if used.iter().any(|node| node.id == only.id) => return Need::Home(only.id),
+            _ if used.is_empty() => {
+                if let Some(node) = self.obvious_copy(&holders, &suitable) {
+                    return Need::Found(node);
+                }
+            }
+            _ => {}
         }
         let (name, count) = (self.name, holders.len());
         Need::Wait(format!(
             "its volume {name} exists on {count} nodes. To choose one: shoal volume home {name} NODE"
         ))
+    }
+
+    /// Chooses among unused copies, if the constraints select one or at most one has files.
+    fn obvious_copy(&self, holders: &[&Node], suitable: &[&Node]) -> Option<NodeId> {
+        let has_files = |node: &&&Node| copy_on(node, self.name).is_some_and(|copy| !copy.is_empty);
+        let filled: Vec<&Node> = holders.iter().filter(has_files).copied().collect();
+
+        match (filled.as_slice(), suitable) {
+            (_, [only]) | ([only], _) => Some(only.id),
+            ([], _) => {
+                let best = suitable.iter().min_by_key(|node| {
+                    let info = self.index.get(node.id);
+                    let fits =
+                        info.is_some_and(|i| self.request.rejected_by(self.index, i).is_none());
+                    (!fits, self.index.rank(self.task.service, node.id, 0))
+                });
+                best.map(|node| node.id)
+            }
+            _ => None,
+        }
     }
 
     /// Returns whether some slot of any service last used the volume on `node`.
@@ -512,17 +501,11 @@ impl Mounted<'_> {
         if is_for_others && has_used {
             return wait(&format!("with other services, and that node {problem}"));
         }
-        // Services that are bound to different nodes may use one name for different data.
-        if is_for_others && self.policy == VolumePolicy::Prefer {
-            return Need::Untracked;
-        }
-        self.lost(volume, home.id, &problem)
+        self.lost(home.id, &problem)
     }
 
     /// The task cannot reach the data. `problem` describes the home.
-    fn lost(&self, volume: &Volume, home: NodeId, problem: &str) -> Need {
-        let is_strict = is_strict(self.state, volume, self.policy);
-        outage::wait(self.state, self.name, home, problem, is_strict, self.now)
-            .map_or_else(|| self.unbound(), Need::Wait)
+    fn lost(&self, home: NodeId, problem: &str) -> Need {
+        Need::Wait(outage::wait(self.state, self.name, home, problem))
     }
 }

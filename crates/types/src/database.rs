@@ -1,9 +1,17 @@
 //! Recognises well-known databases by name, because a manager does not know an image's content.
 
-use crate::image::repository_of;
+use std::collections::BTreeMap;
+
+use crate::{image::repository_of, spec::ServiceSpec};
 
 /// The label of a service whose image is built on a database's image. It has that image's name.
 pub const BASE_LABEL: &str = "shoal-stack.base-image";
+
+/// Returns whether a service with these labels may run a server beside another, on one directory.
+pub fn allows_many_writers(labels: &BTreeMap<String, String>) -> bool {
+    let writers = labels.get(ServiceSpec::WRITERS_LABEL);
+    writers.is_some_and(|writers| writers == "many")
+}
 
 #[derive(Debug, PartialEq, Eq)]
 pub struct Database {

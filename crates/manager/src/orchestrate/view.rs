@@ -87,9 +87,12 @@ impl ServiceView<'_> {
         if self.service.spec.extensions.single_writer {
             return other.desired != Desired::Ready;
         }
-        !other.extensions.volumes.is_empty()
+        let has_claims = !other.extensions.volumes.is_empty()
             && other.node == successor.node
-            && !other.desired.wants_run()
+            && !other.desired.wants_run();
+        has_claims
+            || (other.desired != Desired::Ready
+                && volumes::servers::compete(self.state, successor, other))
     }
 
     /// Returns whether the task has stopped, as far as the manager can tell. A single writer may still run on a node
@@ -155,6 +158,7 @@ pub(super) fn starts_first(state: &State, service: &Service, order: UpdateOrder)
     order == UpdateOrder::StartFirst
         && !service.spec.extensions.single_writer
         && !volumes::claims_volumes(state, &service.spec)
+        && !volumes::servers::is_server(&service.spec)
         && !volumes::groups::writes_path_alone(state, service)
         && !volumes::anonymous::are_exclusive(state, service)
 }

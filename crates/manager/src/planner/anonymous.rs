@@ -97,7 +97,7 @@ impl Planner {
     }
 
     /// Reverts the placement of a task.
-    fn withdraw(&mut self, task: &mut Task, unplaced: &Task, placers: &mut Placers) {
+    pub(super) fn withdraw(&mut self, task: &mut Task, unplaced: &Task, placers: &mut Placers) {
         self.index.remove_task(task.id);
         placers.remove(&(task.service, task.spec_version));
         task.clone_from(unplaced);

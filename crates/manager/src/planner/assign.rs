@@ -15,7 +15,9 @@ use crate::{
     draft::Draft,
     orchestrate::relief,
     schedule::{Placer, Request},
-    volumes::{anonymous, groups::mounts_former_data, operations, replicas, unconfirmed_writer},
+    volumes::{
+        anonymous, groups::mounts_former_data, operations, replicas, servers, unconfirmed_writer,
+    },
 };
 
 impl Planner {
@@ -62,7 +64,13 @@ impl Planner {
     fn create(&mut self, draft: &mut Draft, task: Box<Task>) {
         let (id, service, is_waiting) = (task.id, task.service, is_waiting(&task));
         self.allocator.note_task(&task, draft.now);
-        match draft.create(task) {
+        // The later tasks of this pass must see a database server.
+        let created = if servers::Server::of(&draft.state, &task).is_some() {
+            draft.push(Change::CreateTask(task)).map(drop)
+        } else {
+            draft.create(task)
+        };
+        match created {
             Ok(()) => {
                 self.tentative.push((id, service));
                 if is_waiting {
@@ -168,10 +176,19 @@ impl Planner {
         let service = draft.state.service(&task.service);
         let service =
             service.filter(|service| is_heir && anonymous::are_inherited(&draft.state, service));
-        let placed = match service.cloned() {
+        let unplaced = (!task.spec.container.mounts.is_empty()).then(|| task.clone());
+        let mut placed = match service.cloned() {
             Some(service) => self.place_heir(draft, &service, task, placers, rng),
             None => self.choose_node(draft, task, placers, rng),
         };
+        if let (Ok(()), Some(unplaced)) = (&placed, unplaced)
+            && let Some(reason) = servers::obstacle(&draft.state, task, |other| {
+                self.predecessors.has_successor(other)
+            })
+        {
+            self.withdraw(task, &unplaced, placers);
+            placed = Err(reason);
+        }
         match placed {
             Ok(()) => {
                 // This precedes the assignment, so a returning node cannot keep a replaced task.

@@ -30,6 +30,8 @@ pub(super) struct Predecessors {
     stopping_first: BTreeMap<(ServiceId, TaskSlot), Arc<Task>>,
     /// The tasks that are kept on a node that is down.
     lost: BTreeMap<(ServiceId, TaskSlot), TaskId>,
+    /// The slots of the unplaced tasks that have mounts.
+    restarting: BTreeSet<(ServiceId, TaskSlot)>,
 }
 
 impl Predecessors {
@@ -41,11 +43,14 @@ impl Predecessors {
         unplaced: impl Iterator<Item = &'a Task>,
     ) -> Self {
         let mut services: BTreeMap<ServiceId, Vec<&Task>> = BTreeMap::new();
+        let mut found = Self::default();
         for task in unplaced {
             services.entry(task.service).or_default().push(task);
+            if !task.spec.container.mounts.is_empty() {
+                found.restarting.insert((task.service, task.slot.clone()));
+            }
         }
 
-        let mut found = Self::default();
         for (id, unplaced) in services {
             // Scaling replaces no task, so it need not read the service's other tasks.
             let is_waiting = unplaced.iter().any(|task| task.desired == Desired::Ready);
@@ -93,6 +98,11 @@ impl Predecessors {
                 index.discount(task);
             }
         }
+    }
+
+    /// Returns whether the slot of `task`, which has mounts, has a task that is being placed.
+    pub(super) fn has_successor(&self, task: &Task) -> bool {
+        self.restarting.contains(&(task.service, task.slot.clone()))
     }
 
     /// Returns the predecessor of `task` that is kept on a node that is down.

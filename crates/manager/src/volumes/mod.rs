@@ -53,8 +53,12 @@ pub(crate) use self::{
         outdated::{catch_up, outdated, unreported_nodes},
         split,
     },
-    fence::writers::{
-        has_lost_home, is_evicted, is_fenced, is_moving_out, obstructed_move, unconfirmed_writer,
+    fence::{
+        servers,
+        writers::{
+            has_lost_home, is_evicted, is_fenced, is_moving_out, obstructed_move,
+            unconfirmed_writer,
+        },
     },
     homes::{
         adopt::{adoptions, found_volume},

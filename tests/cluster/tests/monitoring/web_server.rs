@@ -244,16 +244,12 @@ fn a_restore_on_the_page_starts_no_second_database_server_unless_that_is_accepte
             "entrypoint": ["sh", "-c", "touch /var/lib/postgresql/data/row; httpd -f; exec postgres"],
             "stop_signal": "SIGKILL",
             "volumes": ["data:/var/lib/postgresql/data"],
-            "deploy": {"replicas": replicas, "update_config": {"monitor": "200ms"}},
+            "deploy": {"update_config": {"monitor": "200ms"}},
         }}});
         fs::write(host.path("compose.yaml"), file.to_string()).unwrap();
-        shoal(
-            host,
-            &format!(
-                "deploy --yes --accept writers:shop_data -p shop -f {}",
-                host.path("compose.yaml")
-            ),
-        );
+        let path = host.path("compose.yaml");
+        shoal(host, &format!("deploy --yes -p shop -f {path}"));
+        shoal(host, &format!("service scale -d shop_db={replicas}"));
     }
 
     let viewer = Viewer::new(&cluster, "--role admin owner");

@@ -74,7 +74,12 @@ fn an_unfinished_rename_is_a_problem_and_keeps_the_only_copy() {
 fn a_second_database_server_is_a_problem_until_the_suggested_command_runs() {
     let host = &Host::local();
     deploy(host);
-    shoal(host, "service scale -d shop_db=2");
+    shoal(
+        host,
+        "service update -d --replicas 2 --label-add shoal.writers=many shop_db",
+    );
+    host.wait_running("shop_db", 2);
+    shoal(host, "service update -d --label-rm shoal.writers shop_db");
 
     await_status(host, "shoal service scale shop_db=1");
     shoal(host, "service scale -d shop_db=1");

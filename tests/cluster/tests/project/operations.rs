@@ -130,9 +130,9 @@ fn no_project_command_starts_a_second_database_server_unless_that_is_accepted() 
 
     shoal(
         host,
-        "project -p infra scale db=2 --accept writers:shop_data",
+        "service update -d --replicas 2 --label-add shoal.writers=many infra_db",
     );
-    assert_eq!(containers(host), 3);
+    host.wait_running("infra_db", 2);
 }
 
 #[test]

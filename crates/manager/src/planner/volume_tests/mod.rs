@@ -9,6 +9,7 @@ mod maintenance;
 mod operations;
 mod outages;
 mod retirement;
+mod servers;
 mod spread;
 mod world;
 mod writers;

@@ -8,7 +8,7 @@ use shoal_types::{
     object::{NodeDescription, NodeState, Service, Task, Volume},
 };
 
-use super::guests::exclusion;
+use super::{guests::exclusion, servers::Server};
 use crate::volumes::{
     copies::{outage, outdated::superseded, split},
     mounts,
@@ -101,6 +101,7 @@ pub(crate) fn is_fenced(state: &State, task: &Task) -> bool {
         .service(&task.service)
         .map_or_else(was_single, is_single)
         || (!task.extensions.volumes.is_empty() && volumes_at_home(state, task).next().is_some())
+        || Server::of(state, task).is_some()
 }
 
 /// Returns a stopping task of the same slot that still uses the volume on `home`. It may belong to a removed service of

@@ -82,7 +82,7 @@ pub(crate) struct PsArgs {
 
 #[derive(Debug, Args)]
 pub(crate) struct RemoveArgs {
-    /// Force the removal of the node
+    /// Remove a node that is not down, or that has the only copy of a volume
     #[arg(short, long)]
     force: bool,
     #[arg(required = true, value_name = "NODE")]

@@ -189,6 +189,11 @@ impl Membership for SwarmMembership {
         self.node.agent().assignments().networks.clone()
     }
 
+    fn volume_need(&self, name: &str) -> Option<String> {
+        let set = self.node.agent().assignments();
+        set.extensions.needed_volumes.get(name).cloned()
+    }
+
     fn task_logs(&self, task: TaskId, options: LogOptions) -> BoxFuture<'_, Result<LogRecords>> {
         Box::pin(async move {
             let (engine, container) = (self.node.agent().engine(), task.container());

@@ -103,10 +103,10 @@ use shoal_types::text::error_chain;
 pub use usage::{ClusterUsage, NodeReport, ServiceHistory};
 pub use volumes::{
     archives::{AmbiguousCopy, export_source, volume_owner},
-    check_volume_options, claimable_volumes,
+    check_volume_options,
     groups::{GroupForecast, bound_data_paths},
     merge::{Merge, MergeError, plan_merge},
-    protection_notes,
+    protection_notes, removal_obstacle,
     replicas::{FailoverError, FailoverPlan, FailoverRequest, ReplicaProgress, failover_obstacle},
     snapshot_volumes,
     sources::RestorePoint,

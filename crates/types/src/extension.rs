@@ -343,6 +343,13 @@ extensions! {
         282 => person: Option<Box<crate::object::team::Person>>, level LIFECYCLE;
         /// The logins of a token, oldest first.
         283 => logins: Vec<crate::object::team::Login>, level LIFECYCLE;
+        /// The stacks whose services last mounted this volume as an external one.
+        300 => external_in: std::collections::BTreeSet<String>, level EXTENSIONS;
+        /// The stack that wrote to this volume before its rename was undone.
+        301 => undone_in: Option<String>, level EXTENSIONS;
+        /// The host names under which services wrote this volume, or this stack's host paths. The
+        /// keys are the services' names within their stacks.
+        302 => hostnames: BTreeMap<String, String>, level EXTENSIONS;
     }
 
     /// Extension fields of an [`Assignments`](crate::wire::Assignments) set.
@@ -379,6 +386,8 @@ extensions! {
         230 => silent_tasks: Option<std::collections::BTreeSet<crate::TaskId>>, level ROUTES;
         /// The data path addresses of the nodes behind NAT, which may include this node.
         245 => behind_nat: std::collections::BTreeSet<std::net::IpAddr>, level CHANGES;
+        /// The volumes that a worker must not remove, each with the reason.
+        300 => needed_volumes: BTreeMap<String, String>, level EXTENSIONS;
         /// The value of [`ClusterExtensions::unlimited_logs`].
         320 => unlimited_logs: bool, level GUARDS;
     }

@@ -93,6 +93,8 @@ object! {
         errors: Map = "Errors";
         /// Tasks are stopping, or nodes are deleting data.
         is_running: bool = "Running";
+        /// In a plan, the losses that the removal must accept, by ID.
+        hazards: Map = "Hazards";
     }
 
     /// The port on which all managers accept tokens.

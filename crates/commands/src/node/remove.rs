@@ -1,9 +1,6 @@
 //! `shoal node rm`.
 
-use shoal_api_types::{
-    client::Filters,
-    wire::{Node, NodeState, SwarmVolume},
-};
+use shoal_api_types::{client::Filters, wire::Node};
 
 use crate::{
     error::{CliError, Result},
@@ -14,12 +11,6 @@ use crate::{
 
 pub(super) async fn run(session: &Session, names: &[String], force: bool) -> Result {
     let api = &session.api;
-    // Docker and release 0.2.0 lack this list.
-    let volumes = api
-        .swarm_volumes(&Filters::default())
-        .await
-        .unwrap_or_default();
-
     let mut errors = Vec::new();
     for name in names {
         let node = api.node(name).await;
@@ -30,62 +21,11 @@ pub(super) async fn run(session: &Session, names: &[String], force: bool) -> Res
         output::line(name)?;
 
         let Ok(node) = node else { continue };
-        let remaining = api.nodes(&Filters::default()).await.unwrap_or_default();
-        let (rejoined, stranded) = volumes_on(&volumes, &node, &remaining);
-        if !rejoined.is_empty() {
-            output::note(format!(
-                "{name} seems to have joined again. If its disk was replaced, keep the old one, which has these volumes: {}",
-                rejoined.join(", ")
-            ));
-        }
-        if !stranded.is_empty() {
-            output::note(format!(
-                "WARNING: {name} has data that the cluster can no longer reach, in these volumes: {}\n\
-                 Keep its disk. Join the node again, or use \"shoal volume export\" there and \"shoal volume import\" here",
-                stranded.join(", ")
-            ));
-        }
         if let Err(error) = remove_from_context(session, &node).await {
             output::note(format!("WARNING: failed to update the context: {error}"));
         }
     }
     CliError::all(errors)
-}
-
-/// Returns the volumes of services that have files on `node`: those that the same machine reports
-/// under a new ID, and those that are stranded.
-fn volumes_on<'a>(
-    volumes: &'a [SwarmVolume],
-    node: &Node,
-    remaining: &[Node],
-) -> (Vec<&'a str>, Vec<&'a str>) {
-    let (mut rejoined, mut stranded) = (Vec::new(), Vec::new());
-    for volume in volumes {
-        let copy_on = |id: &str| volume.copies.iter().find(|copy| copy.node.id == id);
-        if !copy_on(&node.id).is_some_and(|copy| copy.has_service_data || copy.kind == "current") {
-            continue;
-        }
-
-        let mut successors = remaining
-            .iter()
-            .filter(|other| has_rejoined_as(node, other));
-        if successors.any(|other| copy_on(&other.id).is_some_and(|copy| copy.has_service_data)) {
-            rejoined.push(volume.name.as_str());
-        } else {
-            stranded.push(volume.name.as_str());
-        }
-    }
-    (rejoined, stranded)
-}
-
-/// The host name alone proves nothing, because machines from one image often share it.
-fn has_rejoined_as(old: &Node, new: &Node) -> bool {
-    old.id != new.id
-        && old.description.hostname == new.description.hostname
-        && old.status.addr == new.status.addr
-        && old.status.lan_addr == new.status.lan_addr
-        && old.status.state != NodeState::Ready
-        && new.status.state == NodeState::Ready
 }
 
 /// Removes the node's server from the context, so that later commands do not wait for it.
@@ -162,34 +102,6 @@ mod tests {
                 .map(|host| format!("ssh://root@{host}"))
                 .collect();
             assert_eq!(position(&hosts, &node), expected, "{hosts:?}");
-        }
-    }
-
-    #[test]
-    fn data_is_stranded_unless_the_same_machine_has_joined_again() {
-        let node = |id: &str, hostname: &str, addr: &str, state: &str| -> Node {
-            let status = json!({"Addr": addr, "State": state});
-            typed(json!({"ID": id, "Description": {"Hostname": hostname}, "Status": status}))
-        };
-        let copy = |id| json!({"Node": {"ID": id}, "HasServiceData": true});
-        let volumes = [typed(
-            json!({"Name": "rows", "Copies": [copy("old"), copy("new")]}),
-        )];
-        let remaining = [node("new", "a", "10.0.0.1", "ready")];
-
-        for (hostname, addr, state, expected) in [
-            ("a", "10.0.0.1", "down", (1, 0)),
-            ("a", "10.0.0.2", "down", (0, 1)),
-            ("a", "10.0.0.1", "ready", (0, 1)),
-            ("b", "10.0.0.1", "down", (0, 1)),
-        ] {
-            let old = node("old", hostname, addr, state);
-            let (rejoined, stranded) = volumes_on(&volumes, &old, &remaining);
-            assert_eq!(
-                (rejoined.len(), stranded.len()),
-                expected,
-                "{hostname} {addr} {state}"
-            );
         }
     }
 }

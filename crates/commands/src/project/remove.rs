@@ -4,7 +4,11 @@ use clap::Args;
 use shoal_project::ops::remove::{self, Removal};
 
 use super::Project;
-use crate::{error::Result, opts::Confirmation, output, stack};
+use crate::{
+    error::Result,
+    output,
+    stack::{self, RemovalConsent},
+};
 
 #[derive(Debug, Args)]
 pub(super) struct RemoveArgs {
@@ -12,7 +16,7 @@ pub(super) struct RemoveArgs {
     #[arg(short, long)]
     volumes: bool,
     #[command(flatten)]
-    confirmation: Confirmation,
+    consent: RemovalConsent,
     /// The same as --yes
     #[arg(short, long)]
     force: bool,
@@ -23,19 +27,16 @@ pub(super) async fn run(project: &Project<'_>, args: &RemoveArgs) -> Result {
     let Removal {
         lines,
         deletes_data,
+        hazards,
     } = Box::pin(remove::plan(&session.engine(), name, args.volumes)).await?;
 
+    let mut consent = args.consent.clone();
+    consent.confirmation.yes |= args.force;
     // A script may repeat an interrupted removal, which can have left networks and secrets.
-    let is_confirmed = args.confirmation.yes || args.force;
-    if lines.is_empty() && !is_confirmed {
+    if lines.is_empty() && !consent.confirmation.yes {
         return Err(project.not_deployed());
     }
 
-    let question = if deletes_data {
-        stack::purge_question(name)
-    } else {
-        format!("Remove {name}?")
-    };
     if !lines.is_empty() {
         output::line(format!(
             "Plan for {name} on {}:\n  {}\n",
@@ -43,13 +44,14 @@ pub(super) async fn run(project: &Project<'_>, args: &RemoveArgs) -> Result {
             lines.join("\n  ")
         ))?;
     }
-    if !is_confirmed {
-        args.confirmation.ask(&question, "Nothing was removed")?;
-    }
 
     if deletes_data {
-        Box::pin(stack::purge(session, name)).await
+        let accepted = consent.ask(name, &hazards)?;
+        Box::pin(stack::purge(session, name, &accepted)).await
     } else {
+        consent
+            .confirmation
+            .ask(&format!("Remove {name}?"), "Nothing was removed")?;
         Box::pin(stack::remove_and_wait(session, name)).await
     }
 }

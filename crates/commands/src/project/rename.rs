@@ -60,8 +60,15 @@ pub(super) async fn run(project: &Project<'_>, args: &RenameArgs) -> Result {
     };
     Box::pin(rename::apply(cx, planned, &consent)).await?;
 
-    let (live, stopped) = if args.undo { (old, new) } else { (new, old) };
-    output::line(format!(
-        "The project is now called {live}. Use that name in its Compose file\nWhen you have checked it, delete the other copy with: shoal project -p {stopped} rm --volumes"
-    ))
+    output::line(if args.undo {
+        format!(
+            "The project is now called {old}. Use that name in its Compose file\n\
+             The stopped project {new} keeps the only copy of what it has written"
+        )
+    } else {
+        format!(
+            "The project is now called {new}. Use that name in its Compose file\n\
+             When you have checked it, delete the other copy with: shoal project -p {old} rm --volumes"
+        )
+    })
 }

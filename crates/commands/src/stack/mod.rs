@@ -8,7 +8,7 @@ pub(crate) mod deploy;
 use std::collections::BTreeMap;
 
 use clap::{Args, Subcommand};
-use shoal_api_types::client::Filters;
+use shoal_api_types::{client::Filters, wire::Map};
 use shoal_project::{
     model::{
         desired,
@@ -80,9 +80,37 @@ pub(crate) struct RemoveArgs {
     #[arg(short, long)]
     volumes: bool,
     #[command(flatten)]
-    confirmation: Confirmation,
+    consent: RemovalConsent,
     #[arg(required = true, value_name = "STACK")]
     stacks: Vec<String>,
+}
+
+/// The flags that agree to the removal of a stack.
+#[derive(Debug, Clone, Default, Args)]
+pub(crate) struct RemovalConsent {
+    /// Accept this hazard, as the plan names it
+    #[arg(long, value_name = "list", value_parser = opts::hazards::hazard_id)]
+    accept: Vec<String>,
+    #[command(flatten)]
+    pub(crate) confirmation: Confirmation,
+}
+
+impl RemovalConsent {
+    /// Asks whether to delete the data of `stack`, and returns the accepted hazards.
+    pub(crate) fn ask(&self, stack: &str, hazards: &Map) -> Result<Vec<String>> {
+        let question = format!("Remove {stack} and delete its data? This cannot be undone.");
+        self.confirmation.ask(&question, "Nothing was removed")?;
+
+        let mut accepted = self.accept.clone();
+        for (id, text) in hazards.iter().filter(|(id, _)| !self.accept.contains(id)) {
+            if self.confirmation.is_interactive()
+                && output::confirm(&format!("HAZARD: {text}. Do you intend to lose that?"))?
+            {
+                accepted.push(id.clone());
+            }
+        }
+        Ok(accepted)
+    }
 }
 
 pub(crate) async fn run(session: &Session, command: StackCommand) -> Result {
@@ -216,7 +244,7 @@ pub(crate) async fn remove_and_wait(session: &Session, stack: &str) -> Result {
     let args = RemoveArgs {
         detach: Some(false),
         volumes: false,
-        confirmation: Confirmation::default(),
+        consent: RemovalConsent::default(),
         stacks: vec![stack.to_owned()],
     };
     rm(session, &args).await
@@ -227,26 +255,8 @@ async fn rm(session: &Session, args: &RemoveArgs) -> Result {
         Stack::checked(stack)?;
     }
 
-    // A script that captures the output may still have its user's terminal as input.
-    if args.volumes && args.confirmation.is_interactive() && output::is_terminal() {
-        for stack in &args.stacks {
-            let mut lines = remove::purge::preview(&session.engine(), stack).await?;
-            lines.push("remove its services, variables, logs and images".to_owned());
-            output::line(format!(
-                "Plan for {stack} on {}:\n  {}\n",
-                session.api.endpoint(),
-                lines.join("\n  ")
-            ))?;
-            args.confirmation
-                .ask(&purge_question(stack), "Nothing was removed")?;
-        }
-    }
-    let mut errors = Vec::new();
     if args.volumes {
-        for stack in &args.stacks {
-            errors.extend(Box::pin(purge(session, stack)).await.err());
-        }
-        return CliError::all(errors);
+        return Box::pin(rm_with_data(session, args)).await;
     }
 
     let mut empty = Vec::new();
@@ -263,19 +273,42 @@ async fn rm(session: &Session, args: &RemoveArgs) -> Result {
     result
 }
 
+/// Asks about all stacks before it removes the first.
+async fn rm_with_data(session: &Session, args: &RemoveArgs) -> Result {
+    let mut accepted = args.consent.accept.clone();
+    for stack in args
+        .stacks
+        .iter()
+        .filter(|_| !args.consent.confirmation.yes)
+    {
+        let mut preview = remove::purge::preview(&session.engine(), stack).await?;
+        preview
+            .lines
+            .push("remove its services, variables, logs and images".to_owned());
+        output::line(format!(
+            "Plan for {stack} on {}:\n  {}\n",
+            session.api.endpoint(),
+            preview.lines.join("\n  ")
+        ))?;
+        accepted.extend(args.consent.ask(stack, &preview.hazards)?);
+    }
+
+    let mut errors = Vec::new();
+    for stack in &args.stacks {
+        errors.extend(Box::pin(purge(session, stack, &accepted)).await.err());
+    }
+    CliError::all(errors)
+}
+
 /// As in Docker, an empty stack is not an error.
 async fn warn_empty(session: &Session, stack: &str) {
     let printed = CliError::not_found("stack", stack, format!("Nothing found in stack: {stack}"));
     output::note(suggest::with_names(&session.api, printed).await.to_string());
 }
 
-pub(crate) fn purge_question(stack: &str) -> String {
-    format!("Remove {stack} and delete its data? This cannot be undone.")
-}
-
 /// Removes a stack with its data.
-pub(crate) async fn purge(session: &Session, stack: &str) -> Result {
-    if !remove::purge::run(&session.engine(), stack).await? {
+pub(crate) async fn purge(session: &Session, stack: &str, accepted: &[String]) -> Result {
+    if !remove::purge::run(&session.engine(), stack, accepted).await? {
         warn_empty(session, stack).await;
     }
     Ok(())

@@ -106,6 +106,11 @@ pub trait Membership: Send + Sync + 'static {
     /// Returns the cluster networks that are assigned to this node.
     fn assigned_networks(&self) -> Vec<Arc<NetworkAssignment>>;
 
+    /// Returns why the managers keep the volume `name` on this worker, if they do.
+    fn volume_need(&self, _name: &str) -> Option<String> {
+        None
+    }
+
     /// Streams the output of a task from the node that runs or ran it.
     fn task_logs(&self, task: TaskId, options: LogOptions) -> BoxFuture<'_, Result<LogRecords>>;
 

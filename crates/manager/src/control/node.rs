@@ -90,7 +90,7 @@ impl Control {
         }
     }
 
-    /// Removes a node. Without `force`, a node that is ready is refused.
+    /// Removes a node. Without `force`, a node that is ready or has the only copy of a volume is refused.
     pub async fn remove_node(&self, id: NodeId, force: bool) -> Result<Applied, ControlError> {
         let state = self.basis().await?;
         let node = state.existing_node(id)?;
@@ -104,10 +104,8 @@ impl Control {
             Some(manager) => self.wait_demoted(id, manager.raft).await?,
             None => {}
         }
-        if node.status.state == NodeState::Ready && !force {
-            return Err(ControlError::precondition(format!(
-                "node {id} is not down and can't be removed: run `docker swarm leave` on it first, or use --force"
-            )));
+        if let Some(reason) = removal_refusal(&state, node).filter(|_| !force) {
+            return Err(ControlError::precondition(reason));
         }
         self.propose(Change::RemoveNode { id }).await
     }
@@ -134,5 +132,27 @@ impl Control {
                     )))
             }
         }
+    }
+}
+
+/// Returns why the removal of `node` needs `force`.
+fn removal_refusal(state: &State, node: &Node) -> Option<String> {
+    let (id, stranded) = (
+        node.id,
+        crate::volumes::needs::stranded(state, node).join(", "),
+    );
+    match (node.status.state == NodeState::Ready, stranded.is_empty()) {
+        (false, true) => None,
+        (true, true) => Some(format!(
+            "node {id} is not down and can't be removed: run `docker swarm leave` on it first, or use --force"
+        )),
+        (true, false) => Some(format!(
+            "node {id} is not down and can't be removed. It has the only current copy of these volumes: \
+             {stranded}. Move them with `shoal node retire {id}`, or use --force to give them up"
+        )),
+        (false, false) => Some(format!(
+            "node {id} has the only current copy of these volumes: {stranded}. Bring it back, fail over \
+             or restore them on another node, or keep its disk and use --force"
+        )),
     }
 }

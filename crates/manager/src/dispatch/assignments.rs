@@ -262,6 +262,12 @@ pub fn assignments_with(shared: &mut SharedParts, state: &State, node: NodeId) -
             .backup_config()
             .is_some_and(|config| config.body.is_enabled);
     }
+    // A manager decides from its own state.
+    if let Some(own) = own.filter(|own| !own.is_manager())
+        && own.description.extensions.feature_level >= FeatureLevel::GUARDS
+    {
+        extensions.needed_volumes = crate::volumes::needs::obstacles_on(state, own);
+    }
     extensions.all_nodes_proxy_ipv6 = nodes.all_proxy_ipv6;
     extensions.silent_tasks = nodes.silent_among(&tasks);
     extensions.behind_nat.clone_from(&nodes.behind_nat);

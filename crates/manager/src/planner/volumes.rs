@@ -62,6 +62,9 @@ impl Planner {
         for change in changes {
             self.push(draft, change);
         }
+        for change in volumes::marks::update(&draft.state) {
+            self.push(draft, change);
+        }
         self.volumes.regroup = true;
     }
 

@@ -105,6 +105,11 @@ pub(super) fn add_records(
         volume.extensions.writers = old
             .map(|old| old.extensions.writers.clone())
             .unwrap_or_default();
+        if let Some(old) = old.map(|old| &old.extensions) {
+            volume.extensions.external_in.clone_from(&old.external_in);
+            volume.extensions.undone_in.clone_from(&old.undone_in);
+            volume.extensions.hostnames.clone_from(&old.hostnames);
+        }
         volume.extensions.awaits_restore = true;
         if let Some(copy) = survivor(name) {
             continue_on(draft, &mut volume, copy);

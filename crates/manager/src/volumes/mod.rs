@@ -43,6 +43,7 @@ pub use self::{
         request::move_volume,
         transfers::{Discard, Transfer, TransferredVolume, discards, transfers},
     },
+    needs::removal_obstacle,
     protection::notes::{protection_notes, snapshot_volumes},
     users::volume_services,
 };

@@ -27,6 +27,8 @@ pub enum Cause<'a> {
     Stop,
     /// The project with this other name gets the ports and routes.
     Rename(&'a str, Phase),
+    /// Like `Rename`, when an undo returns to the other name.
+    Undo(&'a str, Phase),
     /// The Docker host with this ID keeps the real spec. Ports and routes would take the traffic
     /// of a Docker on the same server.
     Migration(&'a str),
@@ -38,6 +40,9 @@ pub struct Hold {
     /// The project's other name.
     pub other: String,
     pub phase: Phase,
+    /// See [`RenameMark::undone`](shoal_types::object::project::RenameMark::undone).
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    undone: bool,
     replicas: Option<u64>,
     labels: Map,
     ports: Vec<PortConfig>,
@@ -55,7 +60,8 @@ pub fn hold(spec: &ServiceSpec, cause: Cause<'_>) -> ServiceSpec {
     let (label, no_node) = match cause {
         Cause::Stop => (STOPPED_LABEL, STOPPED_NO_NODE),
         Cause::Migration(_) => (MIGRATION_LABEL, MIGRATION_NO_NODE),
-        Cause::Rename(other, phase) => {
+        Cause::Rename(other, phase) | Cause::Undo(other, phase) => {
+            hold.undone = matches!(cause, Cause::Undo(..));
             (hold.other, hold.phase) = (other.to_owned(), phase);
             (RENAME_LABEL, RENAME_NO_NODE)
         }
@@ -65,7 +71,7 @@ pub fn hold(spec: &ServiceSpec, cause: Cause<'_>) -> ServiceSpec {
         let is_among = |starts: &[&str]| starts.iter().any(|start| key.starts_with(start));
         match cause {
             Cause::Stop => is_among(&STARTERS),
-            Cause::Rename(..) => is_among(&STARTERS) || is_among(&ROUTES),
+            Cause::Rename(..) | Cause::Undo(..) => is_among(&STARTERS) || is_among(&ROUTES),
             Cause::Migration(_) => {
                 !key.starts_with("com.docker.stack.")
                     && ![options::COMPOSE, options::VOLUMES].contains(&key.as_str())
@@ -95,7 +101,7 @@ pub fn hold(spec: &ServiceSpec, cause: Cause<'_>) -> ServiceSpec {
 
     let value = match cause {
         Cause::Migration(origin) => origin.to_owned(),
-        Cause::Stop | Cause::Rename(..) => serde_json::json!(hold).to_string(),
+        Cause::Stop | Cause::Rename(..) | Cause::Undo(..) => serde_json::json!(hold).to_string(),
     };
     spec.labels.insert(label.to_owned(), value);
     spec

@@ -4,8 +4,11 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use shoal_types::{
     ServiceId, TaskId, anonymous,
-    object::{Service, Task, project::STOPPED_LABEL},
-    spec::{MountKind, TaskSpec, stack_of},
+    object::{
+        Service, Task,
+        project::{RENAME_LABEL, STOPPED_LABEL},
+    },
+    spec::{MountKind, ServiceMode, TaskSpec, stack_of},
 };
 
 use super::State;
@@ -13,21 +16,34 @@ use super::State;
 /// The key of an object whose volumes are known only after expanding a template or a label.
 const ANY: &str = "";
 
+fn key_of(name: &str) -> Option<String> {
+    let key = if name.contains("{{") { ANY } else { name };
+    (!name.is_empty()).then(|| key.to_owned())
+}
+
 fn mount_keys(spec: &TaskSpec) -> impl Iterator<Item = String> {
     spec.container
         .mounts
         .iter()
         .filter_map(|mount| match &mount.kind {
-            MountKind::Volume { name, .. } if name.contains("{{") => Some(ANY.to_owned()),
-            MountKind::Volume { name, .. } if !name.is_empty() => Some(name.clone()),
+            MountKind::Volume { name, .. } => key_of(name),
             _ => None,
         })
 }
 
 pub(super) fn service_keys(service: &Service) -> impl Iterator<Item = String> {
     let labels = &service.spec.labels;
+    // A held service without a number of replicas keeps its mounts in the label.
+    let hides_mounts = !matches!(service.spec.mode, ServiceMode::Replicated { .. })
+        && (labels.contains_key(STOPPED_LABEL) || labels.contains_key(RENAME_LABEL));
+    let plugins = service.spec.task.container.mounts.iter();
+    let plugins = plugins.filter_map(|mount| match &mount.kind {
+        MountKind::PluginVolume { name, .. } => key_of(name),
+        _ => None,
+    });
     mount_keys(&service.spec.task)
-        .chain(labels.contains_key(STOPPED_LABEL).then(|| ANY.to_owned()))
+        .chain(plugins)
+        .chain(hides_mounts.then(|| ANY.to_owned()))
         .chain(stack_of(labels).map(|_| service.anonymous_prefix()))
 }
 

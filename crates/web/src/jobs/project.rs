@@ -179,6 +179,7 @@ pub(super) async fn remove(cx: &Context, run: &Run) -> Result {
     let ops::remove::Removal {
         lines,
         deletes_data,
+        ..
     } = ops::remove::plan(cx, name, run.form.is_set("volumes")).await?;
     if deletes_data && require(cx, name).await?.backup_at.0.is_none() {
         cx.note("WARNING: the project has no backup");
@@ -194,7 +195,7 @@ pub(super) async fn remove(cx: &Context, run: &Run) -> Result {
     })?;
 
     if deletes_data {
-        ops::remove::purge::run(cx, name).await.map(drop)
+        ops::remove::purge::run(cx, name, &[]).await.map(drop)
     } else {
         Box::pin(ops::remove::objects::run(
             cx,

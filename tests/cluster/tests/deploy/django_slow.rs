@@ -180,6 +180,8 @@ impl Shop {
         for (service, _) in services {
             shoal(manager, &format!("service scale --detach shop_{service}=0"));
         }
+        let release = || try_shoal(manager, &format!("volume release {volume}"));
+        wait("the release", release, |output| output.status.success());
         for host in self.cluster.hosts() {
             let remove = || {
                 let users = shoal(host, &format!("ps --all --quiet --filter volume={volume}"));

@@ -146,6 +146,9 @@ fn production_keeps_its_data_and_version_whoever_deploys_or_restarts_it() {
             }
             shop.check();
         }
-        shoal(shop.host, &format!("stack rm --volumes {}", shop.name));
+        shoal(
+            shop.host,
+            &format!("stack rm --volumes --yes {}", shop.name),
+        );
     }
 }

@@ -198,11 +198,11 @@ fn a_worker_keeps_its_volumes_after_leaving_the_swarm() {
         0o600
     );
 
-    for (host, line) in [(worker, "swarm leave"), (manager, "node rm --force node2")] {
-        let output = try_shoal(host, line);
-        contains_all(&output.stderr, &["WARNING", "app_data"]);
-        output.success(line);
-    }
+    let left = try_shoal(worker, "swarm leave");
+    contains_all(&left.stderr, &["WARNING", "app_data"]);
+    left.success("swarm leave");
+    refused(&try_shoal(manager, "node rm node2"), "app_data");
+    shoal(manager, "node rm --force node2");
     shoal(worker, "volume prune --all --force");
     assert!(data(worker, "app_data").join("rows").exists());
 

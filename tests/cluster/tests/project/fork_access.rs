@@ -177,7 +177,7 @@ fn a_token_gains_no_access_in_its_rehearsal() {
         );
         contains_all(&response, &[needed, " 403"]);
     }
-    let removal = format!("stack rm -v {FORK}");
+    let removal = format!("stack rm -vy {FORK}");
     refused(&other.shoal(&removal), "access denied");
     own.shoal(&removal).success(&removal);
 }
@@ -273,11 +273,11 @@ fn a_preview_starts_with_the_data_and_the_passwords_of_staging() {
     for line in [
         "service logs pr-1_web",
         "project -p pr-1 exec -T web true",
-        "stack rm -v pr-1",
+        "stack rm -vy pr-1",
     ] {
         refused(&other.run(host, line), "--allow fork=staging");
     }
-    job.ok(host, "stack rm -v pr-1");
+    job.ok(host, "stack rm -vy pr-1");
 }
 
 #[test]

@@ -34,7 +34,7 @@ fn a_node_deletes_its_volumes_when_it_returns() {
     cluster.host_mut(1).kill_daemon();
     let host = cluster.host(0);
     contains_all(
-        &job.run(host, "stack rm -v pr-1").stderr,
+        &job.run(host, "stack rm -vy pr-1").stderr,
         &["node2 is down"],
     );
     refused(&job.run(host, &line), "down (node2)");
@@ -88,7 +88,7 @@ fn shared_and_external_volumes_survive_a_removal() {
 
     for _ in 0..2 {
         contains_all(
-            &job.ok(host, "stack rm -v shop"),
+            &job.ok(host, "stack rm -vy shop"),
             &["Kept volume shop_old", "Kept volume shop_shared"],
         );
         assert_eq!(

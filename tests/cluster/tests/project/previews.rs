@@ -85,7 +85,7 @@ fn previews_are_confined_and_expire_with_their_data() {
     for line in [
         &production,
         &deploy(host, "pr-1_x", PROJECT),
-        "stack rm -v shop",
+        "stack rm -vy shop",
     ] {
         refused(&job.run(host, line), "does not match");
     }
@@ -130,7 +130,7 @@ fn previews_are_confined_and_expire_with_their_data() {
     );
 
     contains_all(
-        &job.ok(host, "stack rm -v pr-1"),
+        &job.ok(host, "stack rm -vy pr-1"),
         &["Removed volume pr-1_data"],
     );
     for list in ["volume ls", "volume ls --cluster", "network ls", "image ls"] {
@@ -174,7 +174,7 @@ fn removing_a_stack_deletes_its_builds_but_no_image_that_its_token_named() {
         job.ok(host, &deploy(host, "Shop", &text));
     }
     assert_eq!(images().lines().count(), before.lines().count() + 2);
-    job.ok(host, "stack rm -v Shop");
+    job.ok(host, "stack rm -vy Shop");
     assert_eq!(images(), before);
 
     // This build only adds a private tag to an existing image.
@@ -183,7 +183,7 @@ fn removing_a_stack_deletes_its_builds_but_no_image_that_its_token_named() {
         &format!("busybox@{base}"),
     );
     job.ok(host, &deploy(host, "Shop", &text));
-    job.ok(host, "stack rm -v Shop");
+    job.ok(host, "stack rm -vy Shop");
     contains_all(&images(), &[&untagged, &base]);
 }
 
@@ -199,7 +199,7 @@ fn a_token_cannot_delete_the_image_of_a_stack_with_a_longer_name() {
         host,
         &deploy(host, "shop", &PROJECT.replace("build:", &named)),
     );
-    job.ok(host, "stack rm -v shop");
+    job.ok(host, "stack rm -vy shop");
 
     contains_all(&shoal(host, "image ls"), &["shop-admin-web"]);
 }
@@ -218,6 +218,6 @@ fn removing_a_stack_deletes_the_builds_of_its_token_and_of_administrators() {
     }
     assert_eq!(images().lines().count(), before.lines().count() + 3);
 
-    shoal(host, "stack rm -v shop");
+    shoal(host, "stack rm -vy shop");
     assert_eq!(images(), before);
 }

@@ -107,6 +107,6 @@ fn variables_last_through_jobs_rollbacks_reboots_and_removal() {
         &["variables of shop are kept"],
     );
     assert_eq!(run(host, "project env ls -q"), "OWN\nROOT\nSITE\nTOKEN\n");
-    shoal(host, "stack rm --volumes shop");
+    shoal(host, "stack rm --volumes --yes shop");
     contains_all(&run(host, "project env ls -q"), &["no stored variables"]);
 }

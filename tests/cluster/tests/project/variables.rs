@@ -175,7 +175,7 @@ fn only_previews_get_the_variables_of_their_pattern() {
     );
     job.ok(host, "project -p pr-1 env set KEY=own");
     job.ok(host, "project -p pr-1 env unset KEY --accept secret:KEY");
-    job.ok(host, "stack rm --volumes pr-1");
+    job.ok(host, "stack rm --volumes --yes pr-1");
     assert_eq!(run(host, "project -p pr-* env ls -q"), "KEY\n");
 }
 

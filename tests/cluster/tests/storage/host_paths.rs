@@ -79,7 +79,7 @@ fn the_data_directory_of_a_project_is_saved_and_restored_without_its_source_code
     shoal(host, &format!("volume restore {name} --from {snapshot}"));
     let mounted = try_shoal(host, &format!("run --rm -v {name}:/data busybox:1 true"));
     contains_all(&mounted.stderr, &["is reserved"]);
-    shoal(host, "stack rm --volumes shop");
+    shoal(host, "stack rm --volumes --yes shop");
     assert_eq!(read("data/rows"), "later");
 }
 

@@ -32,7 +32,7 @@ fn a_data_directory_on_its_own_file_system_survives_the_loss_of_its_project_and_
     ));
     sh("shoal backup verify --start $(shoal backup ls --quiet | grep host-path)");
 
-    for accident in ["true", "shoal stack rm --volumes shop"] {
+    for accident in ["true", "shoal stack rm --volumes --yes shop"] {
         old.sh(&format!("echo later >/srv/app/data/rows && {accident}"));
         let plan = sh("shoal project -p shop restore --yes --at 0s");
         contains_all(&plan, &["all files in /srv/app/data"]);

@@ -217,7 +217,14 @@ fn a_node_rejects_a_task_if_its_volume_disappeared_unexpectedly() {
     wait_started(&cluster, 1, 2);
 
     stop();
-    worker.shoal(&["volume", "rm", "data"]);
+    let remove = || worker.try_shoal(&["volume", "rm", "data"]);
+    assert!(
+        remove()
+            .refusal("volume rm")
+            .contains("shoal volume release data")
+    );
+    manager.shoal(&["volume", "release", "data"]);
+    wait_for("the removal", remove, |output| output.status.success());
     manager.shoal(&["node", "update", "--availability", "pause", "node1"]);
     scale("db=1");
     wait_started(&cluster, 1, 1);

@@ -281,6 +281,10 @@ fn deployments() -> Vec<Operation> {
             .returns(200, json::<Vec<wire::ImageStatus>>()),
         Operation::new("POST /swarm/stacks/{name}/removal", "removeStack")
             .doc("Starts to remove a stack with its volumes, variables, logs and images.")
+            .optional::<String>(
+                "accept",
+                "The ID of a hazard of the plan, without which the removal is refused.",
+            )
             .returns(204, Body::Empty),
         Operation::new("GET /swarm/stacks/{name}/removal", "getStackRemoval")
             .doc("Returns the progress of a removal, and its result for ten minutes.")

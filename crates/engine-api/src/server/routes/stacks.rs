@@ -81,6 +81,7 @@ pub(crate) async fn remove(
     backend: Backend,
     caller: Caller,
     Path(name): Path<String>,
+    query: Query,
 ) -> ApiResult<StatusCode> {
     check_stack(&caller, "name", &name)?;
     let manager = backend
@@ -88,7 +89,8 @@ pub(crate) async fn remove(
         .storage()
         .ok_or_else(ApiError::not_a_manager)?;
     let remover = remover(&manager.local_state(), &caller)?;
-    manager.remove_stack(&name, remover).await?;
+    let accepted: Vec<String> = query.all("accept").map(str::to_owned).collect();
+    manager.remove_stack(&name, remover, &accepted).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
@@ -104,6 +106,7 @@ pub(crate) async fn removal(
 
     if query.flag("plan") {
         stacks::check_remover(&state, &name, remover(&state, &caller)?)?;
+        shown.hazards = stacks::hazards(&state, &name);
         for (volume, obstacle) in stacks::forecast(&state, &name) {
             let object = format!("volume {volume}");
             match obstacle {

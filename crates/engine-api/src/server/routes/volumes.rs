@@ -31,6 +31,7 @@ use crate::{
         query::Query,
         version::ApiVersion,
     },
+    swarm::SwarmState,
     wire,
 };
 
@@ -138,9 +139,8 @@ pub(crate) async fn remove(
     backend: Backend,
     Path(name): Path<String>,
     query: Query,
-    headers: HeaderMap,
 ) -> ApiResult<StatusCode> {
-    check_not_deployed(&backend, &name, &headers)?;
+    check_not_needed(&backend, &name).await?;
 
     let force = query.flag("force");
     let removed = async {
@@ -283,6 +283,7 @@ pub(crate) async fn prune(
         // A volume that a service has used is removed only by name. So is a plugin's, which other nodes may use,
         // and, as in Docker, one with driver options.
         let is_protected = backend.engine.volumes().belongs_to_service(&volume)
+            || need(&backend, &volume.name).is_some()
             || volume.plugin.is_some()
             || !volume.options.is_empty();
         if is_protected || !(all || volume.is_anonymous()) || !filters.selects(&volume.labels) {
@@ -358,37 +359,42 @@ fn shown(volume: Volume) -> wire::Volume {
     }
 }
 
-/// `docker compose down --volumes` takes a deployed project's volumes for its own, because they have
-/// the same names. While the project is stopped, no container protects them.
-fn check_not_deployed(backend: &Backend, volume: &str, headers: &HeaderMap) -> ApiResult<()> {
-    let agent = headers
-        .get(header::USER_AGENT)
-        .and_then(|value| value.to_str().ok())
-        .unwrap_or_default();
-    let Some(control) = backend
-        .membership
-        .control()
-        .filter(|_| agent.contains("compose"))
-    else {
+/// Returns why the cluster needs this node's copy of a volume.
+fn need(backend: &Backend, name: &str) -> Option<String> {
+    let SwarmState::Active(swarm) = backend.membership.swarm() else {
+        return backend.membership.volume_need(name);
+    };
+    let Some(control) = swarm.control else {
+        return backend.membership.volume_need(name);
+    };
+    let state = control.local_state();
+    shoal_manager::removal_obstacle(&state, state.node(&swarm.node)?, name)
+}
+
+/// Refuses the volumes of services. While a service is stopped, no container protects them.
+async fn check_not_needed(backend: &Backend, name: &str) -> ApiResult<()> {
+    let Some(reason) = need(backend, name) else {
         return Ok(());
     };
-
-    let state = control.local_state();
-    let mut users = state
-        .volume(volume)
-        .into_iter()
-        .flat_map(|own| own.body.users.keys());
-    match users.find(|name| {
-        state
-            .service_named(name)
-            .is_some_and(|own| own.spec.extensions.compose)
-    }) {
-        Some(user) => Err(ApiError::new(
-            StatusCode::CONFLICT,
-            format!(
-                "remove {volume}: volume is in use by service {user}: use shoal project rm --volumes"
-            ),
-        )),
-        None => Ok(()),
+    if let Err(EngineError::Missing(_)) = backend.engine.inspect_volume(name).await {
+        return Ok(());
     }
+
+    // Clients read the IDs in Docker's message.
+    let mut ids = Vec::new();
+    if backend.engine.runs_with_volume(name) {
+        for container in backend.engine.containers(Selection::All).await? {
+            let blueprint = &container.desired.blueprint;
+            if blueprint.volumes().any(|used| used.name == name) {
+                ids.push(blueprint.id.to_string());
+            }
+        }
+    }
+    let detail = if ids.is_empty() {
+        reason
+    } else {
+        format!("- [{}]", ids.join(", "))
+    };
+    let message = format!("remove {name}: volume is in use {detail}");
+    Err(about(name, EngineError::Conflict(message)))
 }

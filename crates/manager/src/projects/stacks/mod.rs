@@ -21,7 +21,7 @@ mod tests;
 pub use self::{
     expiry::lifetime,
     inventory::forecast,
-    removal::{Remover, check_remover},
+    removal::{Remover, check_remover, hazards},
     request::{Lifetime, LifetimeRequest},
 };
 pub(crate) use self::{

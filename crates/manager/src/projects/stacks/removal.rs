@@ -1,6 +1,6 @@
 //! Decides the steps of a stack's removal.
 
-use std::{path::Path, time::Duration};
+use std::{collections::BTreeMap, path::Path, time::Duration};
 
 use shoal_raft_store::{Change, State, VolumeChange};
 use shoal_types::{
@@ -17,7 +17,7 @@ use crate::{
     ControlError,
     draft::Draft,
     projects::{
-        activity,
+        activity, held,
         stack_record::{check_room, expires, forget, in_progress, is_down, replace, update},
     },
 };
@@ -65,6 +65,42 @@ pub fn check_remover(state: &State, stack: &str, remover: Remover) -> Result<(),
     Err(ControlError::precondition(format!(
         "access denied: stack {stack} {reason}, so this token cannot delete its volumes: ask an administrator"
     )))
+}
+
+/// Returns the losses that a removal must accept, by the ID that accepts each.
+pub fn hazards(state: &State, stack: &str) -> BTreeMap<String, String> {
+    let is_undone = inventory::services(state, stack).any(|own| held::is_undone(state, own));
+    let mut volumes = doomed_volumes(state, stack);
+    volumes.retain(|name| {
+        let marked = state
+            .volume(name)
+            .and_then(|own| own.extensions.undone_in.as_deref());
+        is_undone || marked == Some(stack)
+    });
+    if volumes.is_empty() || in_progress(state, stack).is_some() {
+        return BTreeMap::new();
+    }
+
+    let text = format!(
+        "the only copy of what {stack} wrote before its rename was undone is in {}",
+        volumes.join(", ")
+    );
+    [(format!("detach:{stack}"), text)].into()
+}
+
+/// Fails unless `accepted` has each of the [`hazards`].
+pub(super) fn check_accepted(
+    state: &State,
+    stack: &str,
+    accepted: &[String],
+) -> Result<(), ControlError> {
+    let mut all = hazards(state, stack).into_iter();
+    match all.find(|(id, _)| !accepted.contains(id)) {
+        None => Ok(()),
+        Some((id, text)) => Err(ControlError::precondition(format!(
+            "nothing was removed, because {text}. To delete it: shoal project -p {stack} rm --volumes --accept {id}"
+        ))),
+    }
 }
 
 fn doomed_volumes(state: &State, stack: &str) -> Vec<String> {

@@ -46,11 +46,13 @@ impl Control {
         &'a self,
         stack: &'a str,
         remover: Remover,
+        accepted: &'a [String],
     ) -> BoxFuture<'a, Result<(), ControlError>> {
         Box::pin(async move {
             self.state().await?;
             let decide = |state: &State| -> Result<Vec<Change>, ControlError> {
                 check_remover(state, stack, remover)?;
+                removal::check_accepted(state, stack, accepted)?;
                 Ok(removal::start(
                     state,
                     stack,

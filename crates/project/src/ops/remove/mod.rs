@@ -3,7 +3,7 @@
 pub mod objects;
 pub mod purge;
 
-use shoal_api_types::wire::FollowPhase;
+use shoal_api_types::wire::{FollowPhase, Map};
 
 use crate::{
     error::{CliError, Result},
@@ -16,6 +16,8 @@ pub struct Removal {
     pub lines: Vec<String>,
     /// Selects [`purge::run`] instead of [`objects::run`].
     pub deletes_data: bool,
+    /// See [`purge::Preview::hazards`].
+    pub hazards: Map,
 }
 
 pub async fn plan(cx: &Context, name: &str, with_volumes: bool) -> Result<Removal> {
@@ -42,8 +44,11 @@ pub async fn plan(cx: &Context, name: &str, with_volumes: bool) -> Result<Remova
     }
     lines.extend(source.map(|source| format!("stop following {source}")));
 
+    let mut hazards = Map::new();
     let rest = if deletes_data {
-        lines.extend(purge::preview(cx, name).await?);
+        let preview = purge::preview(cx, name).await?;
+        lines.extend(preview.lines);
+        hazards = preview.hazards;
         "delete its stored variables, logs and images, and its restore points except for backups"
     } else {
         "keep its volumes and stored variables (--volumes deletes them)"
@@ -55,5 +60,6 @@ pub async fn plan(cx: &Context, name: &str, with_volumes: bool) -> Result<Remova
     Ok(Removal {
         lines,
         deletes_data,
+        hazards,
     })
 }

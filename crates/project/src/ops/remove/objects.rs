@@ -99,7 +99,7 @@ pub async fn run<'a>(
     for stack in stacks.iter().filter(|stack| named.insert(*stack)) {
         // The data of a fork is a copy, which must not outlast its isolation.
         if expiry::is_fork(&cx.api, stack).await {
-            errors.extend(Box::pin(purge::run(cx, stack)).await.err());
+            errors.extend(Box::pin(purge::run(cx, stack, &[])).await.err());
             continue;
         }
 

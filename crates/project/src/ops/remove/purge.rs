@@ -2,13 +2,22 @@
 
 use std::collections::BTreeSet;
 
+use shoal_api_types::wire::Map;
+
 use crate::{
     error::{CliError, Result, unsupported},
     run::{context::Context, retry::retry, wait::Wait},
 };
 
+/// What a removal would do to the data of a stack.
+pub struct Preview {
+    pub lines: Vec<String>,
+    /// The losses that the leader refuses unless they are accepted, by ID.
+    pub hazards: Map,
+}
+
 /// Describes what would happen to the stack's volumes. Fails if the caller may not delete them.
-pub async fn preview(cx: &Context, stack: &str) -> Result<Vec<String>> {
+pub async fn preview(cx: &Context, stack: &str) -> Result<Preview> {
     let api = cx.for_stack(stack);
     let plan = api
         .stack_removal(stack)
@@ -21,7 +30,14 @@ pub async fn preview(cx: &Context, stack: &str) -> Result<Vec<String>> {
         .kept
         .iter()
         .map(|(object, reason)| format!("keep {object}: {reason}"));
-    Ok(deleted.chain(kept).collect())
+    let hazards = plan
+        .hazards
+        .iter()
+        .map(|(id, text)| format!("HAZARD: {text} (--accept {id})"));
+    Ok(Preview {
+        lines: deleted.chain(kept).chain(hazards).collect(),
+        hazards: plan.hazards,
+    })
 }
 
 /// Returns whether any node has a volume of the stack.
@@ -35,10 +51,13 @@ pub(crate) async fn has_volumes(cx: &Context, stack: &str) -> Result<bool> {
 }
 
 /// Removes the stack, and waits for all nodes that are up. Returns whether it had anything.
-pub async fn run(cx: &Context, stack: &str) -> Result<bool> {
+pub async fn run(cx: &Context, stack: &str, accepted: &[String]) -> Result<bool> {
     let api = cx.for_stack(stack);
     retry(cx, async |_| {
-        api.remove_stack(stack)
+        let call = api.remove_stack(stack);
+        accepted
+            .iter()
+            .fold(call, |call, id| call.query("accept", id))
             .await
             .map_err(unsupported("--volumes"))
     })

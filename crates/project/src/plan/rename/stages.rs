@@ -67,11 +67,11 @@ impl Stage {
         };
         Ok(Plan::from(match self {
             Self::Claim => claim(facts, &names),
-            Self::StopOld => stop(&facts.old, &facts.new.name),
+            Self::StopOld => stop(&facts.old, |phase| Cause::Rename(&facts.new.name, phase)),
             Self::Copy => copy(facts, &names)?,
             Self::Complete => complete_all(facts, &names),
             Self::StartNew => start(&facts.new),
-            Self::StopNew => stop(&facts.new, &facts.old.name),
+            Self::StopNew => stop(&facts.new, |phase| Cause::Undo(&facts.old.name, phase)),
             Self::StartOld => start(&facts.old),
         }))
     }
@@ -98,8 +98,8 @@ fn claim(facts: &Facts, names: &Names) -> Vec<Step> {
     steps.collect()
 }
 
-/// Holds the services in favour of the project `other`, and waits until no task can write.
-fn stop(side: &Side, other: &str) -> Vec<Step> {
+/// Holds the services in favour of the other project, and waits until no task can write.
+fn stop<'a>(side: &Side, cause: impl Fn(Phase) -> Cause<'a>) -> Vec<Step> {
     let specs = in_order(side.lasting().map(|service| service.spec.clone()));
     let holds = specs.rev().map(|spec| {
         let phase = match Hold::of(&spec).map(|hold| hold.phase) {
@@ -108,7 +108,7 @@ fn stop(side: &Side, other: &str) -> Vec<Step> {
         };
         Step::hold(
             side.existing.service(&spec.name),
-            held::hold(&spec, Cause::Rename(other, phase)),
+            held::hold(&spec, cause(phase)),
         )
     });
     holds.chain([Step::AwaitNoTasks]).collect()

@@ -53,6 +53,8 @@ pub struct RenameMark {
     /// The leader sets this before it removes the other project's services, which until then are
     /// the evidence that the rename has finished.
     pub finished: bool,
+    /// An undo has stopped the service, so the other project lacks what it has written.
+    pub undone: bool,
 }
 
 impl RenameMark {

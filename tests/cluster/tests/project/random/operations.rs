@@ -242,7 +242,7 @@ impl User<'_> {
     /// Removes a project with its data.
     pub(super) fn delete(&mut self, project: &str) {
         self.insist_unless(
-            &format!("project -p {project} rm --volumes --yes"),
+            &format!("project -p {project} rm --volumes --yes --accept detach:{project}"),
             |site| {
                 !site.lists("service ls", project) && !site.lists("volume ls --cluster", project)
             },

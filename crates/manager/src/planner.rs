@@ -45,7 +45,7 @@ use crate::{
     root_rotation,
     schedule::{NodeIndex, Placer},
     usage::ClusterUsage,
-    volumes::groups::Decision,
+    volumes::{groups::Decision, hostnames},
 };
 
 /// The batch size. Larger commands would stall the log, and smaller ones would need more log entries.
@@ -422,6 +422,9 @@ impl Planner {
             return;
         };
         let service = self.allocate_endpoint(draft, service);
+        for change in hostnames::record(&draft.state, &service) {
+            self.push(draft, change);
+        }
         self.rebalancer.examine(&service);
         self.index.set_stateless(
             id,
@@ -599,6 +602,8 @@ fn new_task(draft: &Draft, service: &Service, slot: TaskSlot, rng: &mut impl Rng
     task.extensions.confined.clone_from(confined);
     task.extensions.compose = service.spec.extensions.compose;
     task.extensions.keeps_anonymous = crate::volumes::anonymous::are_kept(&draft.state, service);
+    let hostname = hostnames::of_next_task(&draft.state, service, &task.slot);
+    task.extensions.hostname = hostname.unwrap_or_default();
     task
 }
 

@@ -269,6 +269,8 @@ extensions! {
         220 => relieves: Option<crate::TaskId>, level EXTENSIONS;
         /// The task waits only for its restart delay, so its node may start it without a manager.
         221 => may_start_alone: bool, level EXTENSIONS;
+        /// The host name of a task whose spec has none, if it is not the container's short ID.
+        300 => hostname: String, level EXTENSIONS;
     }
 
     /// Extension fields of a [`TaskSpec`](crate::spec::TaskSpec). Changing one replaces the service's tasks.

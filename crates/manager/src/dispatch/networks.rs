@@ -154,13 +154,13 @@ fn router_endpoint(node: NodeId, addr: Ipv4Addr) -> NetworkEndpoint {
     }
 }
 
-/// Returns the hostname from the task's spec, with templates expanded. If expansion fails, the task gets no container.
+/// Returns the task's hostname, unless that is its ID. If a template's expansion fails, the task gets no container.
 fn hostname(state: &State, task: &Task) -> String {
     let named = &task.spec.container.hostname;
     let node = task.node.and_then(|node| state.node(&node));
     match node.filter(|_| !named.is_empty()) {
         Some(node) => template::expand(named, task, &node.description).unwrap_or_default(),
-        None => String::new(),
+        None => task.extensions.hostname.clone(),
     }
 }
 

@@ -8,6 +8,8 @@
 //! | May an operation start? | `lifecycle` |
 //! | How does it proceed? | `homes`, `moves`, `restore`, `protection`, `replicas` |
 //! | Where and when may a task run? | `fence`, `placement`, `groups`, `commands` |
+//! | Under which name does it run? | `hostnames` |
+//! | What must not be deleted? | `needs`, `marks` |
 //!
 //! Only tasks with mounts reach this code, and only claimed volumes are planned. The modules have
 //! no import cycle, and `simulation` runs all operations against each other.
@@ -19,9 +21,12 @@ mod error;
 mod fence;
 pub(crate) mod groups;
 mod homes;
+pub(crate) mod hostnames;
 pub(crate) mod lifecycle;
+pub(crate) mod marks;
 pub(crate) mod mounts;
 mod moves;
+pub(crate) mod needs;
 pub(crate) mod nodes;
 mod placement;
 pub(crate) mod protection;

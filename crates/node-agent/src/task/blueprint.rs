@@ -43,7 +43,10 @@ pub(crate) fn blueprint(
         id: task.id.container(),
         name: task.name(),
         spec: ContainerSpec {
-            hostname: expand(&spec.hostname)?,
+            hostname: match spec.hostname.as_str() {
+                "" => task.extensions.hostname.clone(),
+                own => expand(own)?,
+            },
             env,
             ..spec.clone()
         },

@@ -13,4 +13,4 @@ mod sick_nodes;
 mod task_events_slow;
 mod usage;
 mod web_browser_slow;
-mod web_server;
+pub(crate) mod web_server;

@@ -31,7 +31,7 @@ fn after<'a>(text: &'a str, before: &str) -> &'a str {
 }
 
 /// A viewer outside the cluster who has signed in at the first node.
-struct Viewer<'a> {
+pub(crate) struct Viewer<'a> {
     cluster: &'a Cluster,
     address: String,
     cookie: String,
@@ -39,7 +39,7 @@ struct Viewer<'a> {
 }
 
 impl<'a> Viewer<'a> {
-    fn new(cluster: &'a Cluster, token_arguments: &str) -> Self {
+    pub(crate) fn new(cluster: &'a Cluster, token_arguments: &str) -> Self {
         let token = shoal(cluster.host(0), &format!("token create {token_arguments}"));
         let mut viewer = Self {
             cluster,
@@ -77,7 +77,7 @@ impl<'a> Viewer<'a> {
         lines.find(|line| line.starts_with("data: ")).unwrap()
     }
 
-    fn act(&self, form: &str) -> String {
+    pub(crate) fn act(&self, form: &str) -> String {
         printed(
             self.curl("action")
                 .args(["--data", &format!("{form}&key={}", self.key)]),

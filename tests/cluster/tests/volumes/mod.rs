@@ -5,6 +5,8 @@ mod archives_slow;
 mod copies;
 pub(crate) mod databases;
 mod databases_slow;
+mod doors;
+mod guards;
 mod moves;
 mod moves_slow;
 mod plugins;

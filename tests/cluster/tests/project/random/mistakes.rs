@@ -155,7 +155,8 @@ impl User<'_> {
         fs::create_dir(&data).unwrap();
         let check = format!("project -p {other} check");
         self.assert_refused(&check, "a restart would leave those files behind");
-        self.insist(&format!("project -p {other} restart"));
+        self.assert_refused(&format!("project -p {other} restart"), "--accept detach:");
+        self.insist(&format!("service update --force {other}_web"));
         self.assert_refused(&check, "has left behind the files");
 
         self.delete(&other);

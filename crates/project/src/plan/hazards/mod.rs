@@ -17,7 +17,9 @@ pub mod view;
 use std::collections::{BTreeMap, BTreeSet};
 
 use shoal_api_types::wire::{ServiceChecks, ServiceSpec};
-use shoal_types::{anonymous::inherited_prefix, behavior::ImageTraits};
+use shoal_types::{
+    anonymous::inherited_prefix, behavior::ImageTraits, database::allows_many_writers,
+};
 
 use self::view::View;
 use crate::model::{
@@ -111,9 +113,11 @@ pub(crate) fn assess(mut view: View<'_>, findings: &Findings) -> Result<Vec<Haza
 /// Returns the hazards of a change, those about data first.
 pub fn find(view: &View<'_>) -> Vec<Hazard> {
     // These come first, so that they replace a guess about the same data.
+    let has_one_writer = |spec: &&ServiceSpec| !allows_many_writers(&spec.labels);
     let mut hazards: Vec<_> = view
         .after
         .iter()
+        .filter(has_one_writer)
         .filter_map(|new| servers::second(view, new))
         .collect();
     hazards.extend(access::routes_opened(view));
@@ -124,7 +128,9 @@ pub fn find(view: &View<'_>) -> Vec<Hazard> {
             hazards.extend(discarded::of(old, &view.usage));
         }
         hazards.extend(data::detached(view, old, new));
-        hazards.extend(data::writers(view, old));
+        if has_one_writer(&new.unwrap_or(old)) {
+            hazards.extend(data::writers(view, old));
+        }
         if let Some(new) = new.filter(|new| *new != old) {
             hazards.extend(data::left_behind(view, old, new));
             hazards.extend(secrets::reverted(view, old, new));
@@ -141,7 +147,10 @@ pub fn find(view: &View<'_>) -> Vec<Hazard> {
         hazards.extend(access::logins_bypassed(old, new));
         hazards.extend(access::database_opened(view, old, new));
         hazards.extend(data::split(view, old, new));
-        hazards.extend(data::intruder(view, new));
+        if has_one_writer(&new) {
+            hazards.extend(servers::global(view, old, new));
+            hazards.extend(data::intruder(view, new));
+        }
         hazards.extend(data::claimed_twice(view, new));
         hazards.extend(data::forgotten(view, new));
         hazards.extend(secrets::reverted_logins(view, new));

@@ -47,6 +47,40 @@ pub(crate) fn second(view: &View<'_>, new: &ServiceSpec) -> Option<Hazard> {
             new.name
         ),
     };
+    let text = format!(
+        "{text}. The cluster starts a second server only with the label {}=many",
+        options::WRITERS
+    );
+    Some(Hazard::new(Kind::Writers, &place.source, &new.name, &text))
+}
+
+/// Finds a database that would start to run on every node, with another copy of the data on each.
+pub(super) fn global(
+    view: &View<'_>,
+    old: Option<&ServiceSpec>,
+    new: &ServiceSpec,
+) -> Option<Hazard> {
+    // Such a constraint is Swarm's usual way to keep a database on the node that has its data.
+    let mut constraints = new
+        .task_template
+        .placement
+        .iter()
+        .flat_map(|own| &own.constraints);
+    let is_pinned = constraints.any(|text| {
+        let keys = ["node.hostname", "node.id", "node.labels."];
+        text.contains("==") && keys.iter().any(|key| text.trim_start().starts_with(key))
+    });
+    if new.mode.global.is_none() || is_pinned || old.is_some_and(|old| old.mode.global.is_some()) {
+        return None;
+    }
+
+    Database::served_by(image_of(new), &command(new))?;
+    let place = view.storage.written(new).into_iter().next()?;
+    let text = format!(
+        "{} is global, so each node would run another database under that name, with its own \
+         data in {place}. Use one replica",
+        new.name
+    );
     Some(Hazard::new(Kind::Writers, &place.source, &new.name, &text))
 }
 

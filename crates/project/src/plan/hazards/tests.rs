@@ -354,3 +354,25 @@ fn a_database_port_without_an_address_is_a_hazard_when_it_opens() {
         assert_eq!(hazards(&[&open, &changed], false), "", "{open}");
     }
 }
+
+#[test]
+fn several_database_servers_are_a_hazard_unless_a_label_allows_them() {
+    let db = |deploy: &str| {
+        format!(
+            "db: {{image: 'postgres:15', volumes: ['va:/var/lib/postgresql/data'], deploy: {{{deploy}}}}}"
+        )
+    };
+    for (deploy, expected) in [
+        ("replicas: 2", "writers:s_va"),
+        ("mode: global", "writers:s_va"),
+        ("replicas: 2, labels: {shoal.writers: many}", ""),
+        ("mode: global, labels: {shoal.writers: many}", ""),
+        (
+            "mode: global, placement: {constraints: ['node.hostname == a']}",
+            "",
+        ),
+    ] {
+        assert_eq!(hazards(&[&db(deploy)], false), expected, "{deploy}");
+        assert_eq!(hazards(&[&db(deploy), &db(deploy)], false), "", "{deploy}");
+    }
+}

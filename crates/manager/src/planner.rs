@@ -32,6 +32,7 @@ use rand::Rng;
 use shoal_raft_store::{Change, Command, ObjectChange, Rejection, State};
 use shoal_types::{
     Desired, NodeId, ServiceId, TaskId, TaskState, TaskStatus, Timestamp, Version,
+    database::allows_many_writers,
     object::{EndpointAtBirth, Kind, Service, Task, TaskSlot, UpdateState, UpdateStatus},
     spec::TaskRoute,
 };
@@ -162,6 +163,12 @@ impl Planner {
                 if let Some(service) = after.as_ref().or(before.as_ref()) {
                     self.services.insert(service.id);
                 }
+                // The label that lets a waiting database server start replaces no task.
+                let [old, new] = [before, after].map(|own| {
+                    own.as_ref()
+                        .is_some_and(|own| allows_many_writers(&own.spec.labels))
+                });
+                self.retry |= new && !old;
                 self.reroute |= before
                     .iter()
                     .chain(after)

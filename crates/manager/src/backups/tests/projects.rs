@@ -385,8 +385,17 @@ fn the_backups_of_a_stopped_project_have_all_its_volumes() {
             shoal_types::object::project::STOPPED_LABEL.into(),
             hold.into(),
         );
-        spec.task.container.mounts.retain(|_| hold == "{}");
-        world.apply(vec![Change::UpdateServiceSpec { id, version, spec }]);
+        if hold == "{}" {
+            world.apply(vec![Change::UpdateServiceSpec { id, version, spec }]);
+        } else {
+            // Only a service without a number of replicas keeps its mounts in the label.
+            spec.mode = ServiceMode::Global;
+            spec.task.container.mounts.clear();
+            world.apply(vec![
+                Change::RemoveService { id },
+                Change::CreateService { id, spec },
+            ]);
+        }
     }
 
     let runs = world.runs(26 * 60, &[]);

@@ -69,7 +69,7 @@ fn an_upgrade_restarts_no_task_and_keeps_its_name_even_through_a_rename() {
     let before = first(&world, "shop_my_queue");
     for node in 1..=3 {
         world.describe(node, |own| {
-            own.extensions.feature_level = FeatureLevel::CURRENT
+            own.extensions.feature_level = FeatureLevel::CURRENT;
         });
     }
     world.wait(30);

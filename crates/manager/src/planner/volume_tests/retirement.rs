@@ -159,6 +159,10 @@ fn the_plan_names_what_cannot_move() {
         }),
         ("volume data has a copy there", |world| {
             world.set_state(1, NodeState::Down);
+            for name in ["data", "wal"] {
+                world.commit(crate::volumes::release_volume(&world.state, name).unwrap());
+            }
+            world.settle();
         }),
         ("host path /srv", |world| {
             world.describe(1, |own| {

@@ -99,7 +99,10 @@ fn replicas(spec: &ServiceSpec) -> u64 {
         .placement
         .iter()
         .any(|own| own.max_replicas == 1);
-    let count = spec.mode.replicas().unwrap_or(1);
+    let count = match spec.mode.replicas().unwrap_or(1) {
+        1 if spec.labels.contains_key(options::AUTOSCALE) => 2,
+        count => count,
+    };
     if has_one_writer || has_one_per_node {
         count.min(1)
     } else {

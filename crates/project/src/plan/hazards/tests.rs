@@ -365,6 +365,10 @@ fn several_database_servers_are_a_hazard_unless_a_label_allows_them() {
     for (deploy, expected) in [
         ("replicas: 2", "writers:s_va"),
         ("mode: global", "writers:s_va"),
+        (
+            "labels: {shoal.autoscale: 'min=1,max=3,cpu=70'}",
+            "writers:s_va",
+        ),
         ("replicas: 2, labels: {shoal.writers: many}", ""),
         ("mode: global, labels: {shoal.writers: many}", ""),
         (

@@ -35,7 +35,11 @@ pub(crate) async fn move_volume(
     is_quiet: bool,
 ) -> Result {
     let api = &session.api;
-    let home = api.swarm_volume(name).await?.home;
+    let home = match api.swarm_volume(name).await {
+        // The request for the move has the better explanation.
+        Err(error) if error.is_not_found() => None,
+        volume => volume?.home,
+    };
     let Some(home) = home.filter(|home| home.id != target) else {
         api.move_volume(name, target).await?;
         return wait_for_move(session, name, (target, node), is_quiet).await;

@@ -98,17 +98,26 @@ fn an_ended_task_loses_a_large_layer_but_keeps_its_log() {
 
 #[test]
 fn a_build_removes_unused_cache_before_it_fails_for_lack_of_space() {
-    let host = Host::new().unwrap().with_disk(260).unwrap().into_local();
+    let host = Host::new().unwrap().with_disk(400).unwrap().into_local();
     cluster_tests::line::load_busybox(&host);
     let context = host.path("context");
     std::fs::create_dir(&context).unwrap();
 
-    // Each layer stays in the cache. Unpacking keeps 128 MiB free, so five cannot fit.
-    for version in 0..5 {
-        let text =
-            format!("FROM busybox:1\nRUN busybox yes {version} | busybox head -c 24000000 >/big");
+    let build = |bytes: u32| {
+        let text = format!("FROM busybox:1\nRUN busybox yes | busybox head -c {bytes} >/big");
         std::fs::write(format!("{context}/Dockerfile"), text).unwrap();
-        shoal(&host, &format!("build --tag big {context}"));
-        shoal(&host, "rmi big");
-    }
+        try_shoal(&host, &format!("build --tag big {context}"))
+    };
+    build(60_000_000).success("the first build");
+    shoal(&host, "rmi big");
+
+    // Unpacking keeps 128 MiB free.
+    let disk = nix::sys::statvfs::statvfs(&*host.data_root()).unwrap();
+    let spare = disk.blocks_available() * disk.fragment_size() - (120 << 20);
+    let filler = vec![0; usize::try_from(spare).unwrap()];
+    std::fs::write(host.dir().join("disk/filler"), filler).unwrap();
+
+    let output = build(5_000_000);
+    contains_all(&output.stderr, &["MB of unused build cache"]);
+    output.success("the second build");
 }

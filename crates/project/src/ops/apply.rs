@@ -15,7 +15,7 @@ use crate::{
     },
     plan::{adjust, evidence, proposal::Proposal, safety::Safety},
     run::{
-        checks::Checker, context::Context, execute::Effects, lease::with_leases, new_ports,
+        checks::Checker, context::Context, execute::Effects, kills, lease::with_leases, new_ports,
         rehearsal, rollout::Rollout, submit::Submitter, survey::snapshot, transaction::Transaction,
     },
     translate::renames,
@@ -180,6 +180,13 @@ impl Proposal {
             };
             let result = self.plan.execute(&mut tracker).await;
             result.map_err(|error| error.wrap("", self.left_after(tracker.begun)))?;
+            Box::pin(kills::report(
+                cx,
+                stack,
+                &survey.existing.services,
+                &survey.tasks,
+            ))
+            .await;
 
             if is_awaited {
                 let evidence = Box::pin(checker.settle()).await?;

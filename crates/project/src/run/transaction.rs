@@ -8,12 +8,12 @@ use std::{
     collections::BTreeSet,
 };
 
-use futures_util::future::LocalBoxFuture;
+use futures_util::future::{LocalBoxFuture, OptionFuture};
 use shoal_api_types::{
     client::DataKind,
     wire::{
         ChecksRequest, DeploymentOutcome, ErrorCode, LeaseRelease, LeaseSpec, LostFact,
-        MigrationOutput, Secret, Service,
+        MigrationOutput, Secret, Service, Task,
     },
 };
 use shoal_types::unattended::Outcome;
@@ -22,6 +22,7 @@ use super::{
     checks::Checker,
     context::Context,
     error_rate::{self, regression},
+    kills,
     lease::Lease,
     migrations::Recorder,
     retry::retry,
@@ -92,6 +93,8 @@ struct Report {
     lost: RefCell<Vec<LostFact>>,
     migrations: RefCell<Vec<MigrationOutput>>,
     has_point: Cell<bool>,
+    /// The tasks before a rollout that changes a service.
+    tasks: RefCell<Vec<Task>>,
 }
 
 impl Transaction<'_> {
@@ -150,7 +153,15 @@ impl Transaction<'_> {
         }
 
         let finish = async {
-            tokio::join!(self.commit(lease, &report), beside_record).0?;
+            let earlier = report.tasks.take();
+            let kills = (!earlier.is_empty())
+                .then(|| Box::pin(kills::report(cx, self.stack, self.planned, &earlier)));
+            tokio::join!(
+                self.commit(lease, &report),
+                beside_record,
+                OptionFuture::from(kills)
+            )
+            .0?;
 
             // An automatic update has succeeded if it is live. An earlier loss stays a problem.
             let vouches = cx.caller.job().is_none();
@@ -217,6 +228,9 @@ impl Transaction<'_> {
             Box::pin(regression::Before::read(cx, self.stack, self.compared()))
         )?;
         check_unchanged(self.planned, &before.services)?;
+        if self.is_new() {
+            report.tasks.replace(before.tasks.clone());
+        }
 
         // An interrupted rename may have removed a service whose tasks still write.
         if self.history.unfinished.is_some() {

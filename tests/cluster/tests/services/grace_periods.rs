@@ -55,3 +55,29 @@ fn a_kill_is_listed_and_is_a_problem_only_if_the_program_was_stopping() {
     }
     wait_for("the end of the problems", problems, String::is_empty);
 }
+
+#[test]
+fn a_deployment_names_the_service_whose_work_it_has_cut_off() {
+    let host = &Host::local();
+    load_busybox(host);
+    let file = host.path("compose.yaml");
+    let deploy = |release: u32| {
+        let compose = format!(
+            "services: {{worker: {{image: 'busybox:1', restart: always, stop_grace_period: 200ms, \
+             command: [sh, -c, 'trap \"sleep 1000\" TERM; echo ready {release}; sleep 1000 & wait'], \
+             deploy: {{update_config: {{monitor: 200ms, order: stop-first}}}}}}}}"
+        );
+        std::fs::write(&file, compose).unwrap();
+        try_shoal(host, &format!("deploy --yes -p shop -f {file}"))
+    };
+    deploy(1).success("deploy");
+    let log = || shoal(host, "service logs --raw shop_worker");
+    wait_for("the program's start", log, |log| log == "ready 1\n");
+
+    let output = deploy(2);
+    contains_all(
+        &output.stderr,
+        &["shop_worker was killed after its grace period"],
+    );
+    output.success("deploy");
+}

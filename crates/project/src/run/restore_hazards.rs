@@ -24,6 +24,8 @@ pub struct Restoration {
     pub installed: Option<Vec<ServiceSpec>>,
     /// The names of the secrets that get other content.
     pub changed_secrets: Vec<String>,
+    /// The volumes that are replaced.
+    pub volumes: Vec<String>,
     /// The point has all volumes.
     pub is_complete: bool,
     /// The point has the state that a restore has replaced, so its secrets may be the newer ones.
@@ -69,9 +71,17 @@ async fn of_services(
 
     let mut found = hazards::of(cx, &survey.stack(), view).await?;
     // The data returns together with the mounts and images that belong to it.
+    let keeps_data = |service: &str| {
+        let own = specs.iter().filter(|spec| spec.name == service);
+        let mut places = own.flat_map(|spec| {
+            let spec = with_volumes_of(spec.clone(), survey.existing.service(service));
+            survey.history.storage.written(&spec)
+        });
+        !restore.is_complete && places.any(|place| !restore.volumes.contains(&place.source))
+    };
     found.retain(|hazard| match hazard.kind {
         Kind::Writers | Kind::Expose | Kind::Secret => true,
-        Kind::Upgrade | Kind::Downgrade => !restore.is_complete,
+        Kind::Upgrade | Kind::Downgrade => keeps_data(&hazard.service),
         _ => false,
     });
     for hazard in found.iter_mut().filter(|own| own.kind == Kind::Secret) {

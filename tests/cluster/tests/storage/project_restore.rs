@@ -284,8 +284,10 @@ fn a_project_never_runs_partly_restored_unless_the_user_asks_for_it() {
 
     // The node refuses to replace a volume that a container uses.
     shop.run("run --detach --name shell --network none --volume app_rows:/data busybox sleep 9999");
+    // The database's volume returns together with its image, so that is no hazard.
     let partial = "--rollback --with-data --partial";
     let flags = suggested_flags(&shop.try_deploy(partial));
+    assert_eq!(flags, "--accept secret:key");
     refused(
         &shop.try_deploy(&format!("{partial} {flags}")),
         "stays stopped",

@@ -49,6 +49,7 @@ pub(super) async fn find(
         saved: specs(&plan.saved),
         installed: (!request.is_data_only).then(|| specs(&plan.services)),
         changed_secrets: plan.changed_secrets.clone(),
+        volumes: plan.volumes.clone(),
         is_complete: plan.point.is_complete,
         is_undo: plan.point.cause == PointCause::Restore,
     };

@@ -62,6 +62,8 @@ pub struct Plan {
     pub saved: Vec<Service>,
     /// The names of the secrets that get other content.
     pub changed_secrets: Vec<String>,
+    /// The volumes that are replaced.
+    pub volumes: Vec<String>,
     loaded: Loaded,
 }
 
@@ -201,6 +203,7 @@ impl Control {
             services: loaded.project.services.clone(),
             saved,
             changed_secrets: Vec::new(),
+            volumes: Vec::new(),
             loaded,
         };
         if plan.restore.is_some() {
@@ -222,6 +225,7 @@ impl Control {
         plan.lines.extend(resumed);
         let installed = started.forecast.services_in_stack(stack);
         plan.services = installed.map(|own| Service::clone(own)).collect();
+        plan.volumes = started.volumes.keys().cloned().collect();
         plan.changed_secrets = describe::changed_secrets(&state, &started.forecast, stack);
         Ok(plan)
     }

@@ -179,6 +179,8 @@ fn written(flag: &Arg) -> String {
     let mut words = Vec::new();
     words.extend(flag.get_short().map(|short| format!("-{short}")));
     words.extend(flag.get_long().map(|long| format!("--{long}")));
+    let aliases = flag.get_visible_aliases().unwrap_or_default();
+    words.extend(aliases.iter().map(|alias| format!("--{alias}")));
     let mut text = words.join(", ");
     if cli::takes_a_word(flag) {
         text = format!("{text} {}", cli::value_name(flag));

@@ -19,7 +19,7 @@ pub(crate) struct Preview {
 
 #[derive(Debug, Clone, Copy, Default, Args)]
 pub(crate) struct Confirmation {
-    /// Ask nothing. This accepts no hazard
+    /// Do not prompt for confirmation
     #[arg(short, long, visible_alias = "safe")]
     pub(crate) yes: bool,
 }

@@ -128,7 +128,12 @@ fn grammar(program: &Path, command: &str) -> BTreeSet<String> {
     let help = Command::new(program).args(words).output().unwrap();
 
     let (mut found, mut lists_commands) = (BTreeSet::new(), false);
-    for line in String::from_utf8(help.stdout).unwrap().lines() {
+    let help = String::from_utf8(help.stdout).unwrap();
+    let aliases = help.split("[alias:").skip(1);
+    let aliases = aliases.filter_map(|rest| rest.trim_start().split(']').next());
+    found.extend(aliases.map(|flag| format!("{command} {flag}")));
+
+    for line in help.lines() {
         let indent = line.len() - line.trim_start().len();
         let mut words = line
             .split([' ', ',', '*', '[', '=', '.'])

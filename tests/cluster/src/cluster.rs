@@ -224,7 +224,10 @@ impl Cluster {
             args.push("--encrypt=false");
         }
         let output = host.shoal(&args);
-        host.decline_backups();
+        // The setting would keep the oldest releases from joining.
+        if self.hosts().iter().all(Host::is_current) {
+            host.decline_backups();
+        }
         output
     }
 

@@ -348,7 +348,7 @@ mod tests {
             ("healthcheck: {test: ping -a X}", "healthcheck.test"),
             ("labels: {backup.password: X}", "labels.backup.password"),
             ("deploy: {labels: {auth: X}}", "deploy.labels.auth"),
-            ("logging: {options: {url: X}}", "logging.options.url"),
+            ("logging: {options: {tag: X}}", "logging.options.tag"),
         ] {
             let [old, new] = ["first", "second"].map(|value| template.replace('X', value));
             assert_eq!(lines(&old, &new), format!("{key}: changed"));

@@ -145,10 +145,7 @@ fn a_rollback_restores_an_earlier_deployment() {
         &project.try_deploy("--rollback 9"),
         "there is no deployment 9",
     );
-    contains_all(
-        &project.deploy_accepting("--rollback 1 --yes"),
-        &["(deployment 4)"],
-    );
+    contains_all(&project.deploy("--rollback 1 --yes"), &["(deployment 4)"]);
     runs(1);
 }
 

@@ -98,7 +98,7 @@ fn files_in_a_host_path_keep_their_server_after_the_service_has_moved() {
     let deploy_on = |node: &str| {
         let project = MEDIA.replace("NODE", node);
         std::fs::write(servers.home().join("compose.yaml"), project).unwrap();
-        run("shoal deploy --yes")
+        run("shoal deploy --yes --accept detach:/srv/media")
     };
     let wait_status = |wanted: &str| {
         let status = || servers.try_shoal(&["status"]).stdout;

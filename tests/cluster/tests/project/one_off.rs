@@ -15,7 +15,7 @@ const COMPOSE: &str = r#"
 services:
   db:
     image: busybox:1
-    command: [sh, -c, "hostname >/data/index.html; httpd -p 127.0.0.1:80 -h /data; exec nc -ll -p 7 -e cat"]
+    command: [sh, -c, "echo $$A >/data/index.html; httpd -p 127.0.0.1:80 -h /data; exec nc -ll -p 7 -e cat"]
     stop_signal: SIGKILL
     environment: {A: file, B: file}
     volumes: [data:/data]

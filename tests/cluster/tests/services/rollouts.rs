@@ -71,7 +71,7 @@ fn deploying_a_stack_reports_whether_its_tasks_succeeded() {
         &host,
         "stack deploy --plan -c stack.yml",
         0,
-        "Update service once_migrate\n  command: [\"sh\",\"-c\",\"exit 7\"] -> [\"sleep\",\"5\"]\n",
+        "Update service once_migrate\n  command: changed\n",
     );
 }
 

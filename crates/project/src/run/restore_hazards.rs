@@ -1,6 +1,7 @@
 //! Finds the hazards of a restore. The leader calls this for every request, whoever has sent it.
 
 use shoal_api_types::wire::ServiceSpec;
+use shoal_types::object::project::Activity;
 
 use super::{context::Context, hazards};
 use crate::{
@@ -70,6 +71,8 @@ async fn of_services(
     let dropped = access::dropped(&view);
 
     let mut found = hazards::of(cx, &survey.stack(), view).await?;
+    // The services of a failed restore have never run, so they have not converted any data.
+    let repairs_restore = restore.is_undo && survey.activity() == Activity::PartlyRestored;
     // The data returns together with the mounts and images that belong to it.
     let keeps_data = |service: &str| {
         let own = specs.iter().filter(|spec| spec.name == service);
@@ -77,7 +80,9 @@ async fn of_services(
             let spec = with_volumes_of(spec.clone(), survey.existing.service(service));
             survey.history.storage.written(&spec)
         });
-        !restore.is_complete && places.any(|place| !restore.volumes.contains(&place.source))
+        !restore.is_complete
+            && !repairs_restore
+            && places.any(|place| !restore.volumes.contains(&place.source))
     };
     found.retain(|hazard| match hazard.kind {
         Kind::Writers | Kind::Expose | Kind::Secret => true,

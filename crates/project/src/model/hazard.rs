@@ -69,6 +69,12 @@ impl Kind {
     }
 }
 
+/// Returns whether `id` accepts the loss of a database outside all volumes.
+pub(crate) fn is_unmounted(id: &str) -> bool {
+    id.strip_prefix(&Kind::Detach.id(""))
+        .is_some_and(|rest| !rest.starts_with('/') && rest.contains(":/"))
+}
+
 #[derive(Debug, Clone, PartialEq)]
 pub struct Hazard {
     pub kind: Kind,

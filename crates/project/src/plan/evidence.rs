@@ -7,7 +7,7 @@ use shoal_types::behavior::LossKind;
 
 use super::{recipe::Settings, safety::Safety};
 use crate::{
-    model::hazard::{Hazard, Kind},
+    model::hazard::{Hazard, Kind, is_unmounted},
     text::{printable::one_line, shell::quote_if_needed},
 };
 
@@ -113,12 +113,6 @@ pub(crate) fn request(
         depends_on: depends_on.collect(),
         ..ChecksRequest::default()
     }
-}
-
-/// Returns whether `id` accepts the loss of a database outside all volumes.
-pub(crate) fn is_unmounted(id: &str) -> bool {
-    id.strip_prefix(&Kind::Detach.id(""))
-        .is_some_and(|rest| !rest.starts_with('/') && rest.contains(":/"))
 }
 
 pub fn line(loss: &LostFact) -> String {

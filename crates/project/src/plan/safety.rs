@@ -2,11 +2,10 @@
 
 use shoal_api_types::wire::DataEntry;
 
-use super::evidence::is_unmounted;
 use crate::{
     error::{CliError, Result},
     model::{
-        hazard::{Hazard, Kind},
+        hazard::{Hazard, Kind, is_unmounted},
         places::Storage,
     },
     text::shell::quote_if_needed,

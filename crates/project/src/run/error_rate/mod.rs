@@ -1,16 +1,20 @@
 //! Watches the responses of a new version, and fails its deployment if too many are errors.
 
+mod counters;
 pub(crate) mod observation;
 pub(crate) mod regression;
 
-use std::{collections::BTreeMap, time::Duration};
+use std::collections::BTreeMap;
 
 use shoal_api_types::{
     convert::{AutoRollback, options},
-    wire::{Service, StackResponses},
+    wire::Service,
 };
 
-use self::observation::Observation;
+use self::{
+    counters::{POLL, without_old_tasks},
+    observation::Observation,
+};
 use super::{context::Context, wait::Wait};
 use crate::{
     error::{CliError, Result},
@@ -20,10 +24,6 @@ use crate::{
     },
     text::printable,
 };
-
-const POLL: Duration = Duration::from_secs(1);
-/// How long replaced tasks may delay the start. They get no new requests.
-const DRAIN_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// By service name.
 pub(crate) type Rules = BTreeMap<String, AutoRollback>;
@@ -43,16 +43,6 @@ pub(crate) fn rules(before: &[Service], plan: &Plan, names: &[String]) -> Rules 
         };
     }
     rules
-}
-
-/// Reads the counters once the replaced tasks have ended.
-async fn without_old_tasks(cx: &Context, stack: &Stack<'_>) -> Result<StackResponses> {
-    Wait::within(cx, DRAIN_TIMEOUT)
-        .until(async |is_late| {
-            let responses = cx.stack_responses(stack.0).await?;
-            Ok((is_late || !responses.has_old_tasks).then_some(responses))
-        })
-        .await
 }
 
 /// Prints and returns the findings, unless they fail the deployment.

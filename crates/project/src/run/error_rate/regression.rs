@@ -11,7 +11,10 @@ use shoal_api_types::{
 };
 use tokio::time::Instant;
 
-use super::{POLL, observation::Observation, without_old_tasks};
+use super::{
+    counters::{POLL, without_old_tasks},
+    observation::Observation,
+};
 use crate::{
     error::{CliError, Result},
     model::{hazard::Kind, spec::routes, stack::Stack},

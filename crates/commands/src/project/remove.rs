@@ -28,6 +28,7 @@ pub(super) async fn run(project: &Project<'_>, args: &RemoveArgs) -> Result {
         lines,
         deletes_data,
         hazards,
+        discarded,
     } = Box::pin(remove::plan(&session.engine(), name, args.volumes)).await?;
 
     let mut consent = args.consent.clone();
@@ -49,6 +50,7 @@ pub(super) async fn run(project: &Project<'_>, args: &RemoveArgs) -> Result {
         let accepted = consent.ask(name, &hazards)?;
         Box::pin(stack::purge(session, name, &accepted)).await
     } else {
+        consent.settle(&discarded)?;
         consent
             .confirmation
             .ask(&format!("Remove {name}?"), "Nothing was removed")?;

@@ -10,11 +10,13 @@ use std::collections::BTreeMap;
 use clap::{Args, Subcommand};
 use shoal_api_types::{client::Filters, wire::Map};
 use shoal_project::{
+    model::hazard::Hazard,
     model::{
         desired,
         stack::{NAMESPACE, Stack},
     },
     ops::remove,
+    plan::safety::Safety,
     run::expiry,
     text::human,
 };
@@ -96,6 +98,13 @@ pub(crate) struct RemovalConsent {
 }
 
 impl RemovalConsent {
+    /// Shows `hazards`, and fails unless each one is accepted.
+    pub(crate) fn settle(&self, hazards: &[Hazard]) -> Result {
+        opts::hazards::show(hazards)?;
+        let accept = self.accept.clone();
+        opts::hazards::settle(self.confirmation, &mut Safety { accept }, hazards).map(drop)
+    }
+
     /// Asks whether to delete the data of `stack`, and returns the accepted hazards.
     pub(crate) fn ask(&self, stack: &str, hazards: &Map) -> Result<Vec<String>> {
         let question = format!("Remove {stack} and delete its data? This cannot be undone.");

@@ -179,6 +179,7 @@ pub(super) async fn remove(cx: &Context, run: &Run) -> Result {
     let ops::remove::Removal {
         lines,
         deletes_data,
+        discarded,
         ..
     } = ops::remove::plan(cx, name, run.form.is_set("volumes")).await?;
     if deletes_data && require(cx, name).await?.backup_at.0.is_none() {
@@ -190,6 +191,10 @@ pub(super) async fn remove(cx: &Context, run: &Run) -> Result {
     run.confirm(Review {
         lines,
         deletes_data,
+        hazards: discarded
+            .into_iter()
+            .map(|own| (own.id, own.text))
+            .collect(),
         command: run.command("rm") + &run.switch("volumes"),
         ..Review::default()
     })?;

@@ -7,8 +7,9 @@ use shoal_api_types::wire::{FollowPhase, Map};
 
 use crate::{
     error::{CliError, Result},
-    model::stack::Stack,
-    run::{context::Context, expiry, survey::followed_source},
+    model::{hazard::Hazard, stack::Stack},
+    plan::hazards::discarded,
+    run::{context::Context, expiry, hazards::usage, survey::followed_source},
 };
 
 pub struct Removal {
@@ -18,6 +19,8 @@ pub struct Removal {
     pub deletes_data: bool,
     /// See [`purge::Preview::hazards`].
     pub hazards: Map,
+    /// The data that ends with the tasks, although the user means to keep the project's data.
+    pub discarded: Vec<Hazard>,
 }
 
 pub async fn plan(cx: &Context, name: &str, with_volumes: bool) -> Result<Removal> {
@@ -57,9 +60,20 @@ pub async fn plan(cx: &Context, name: &str, with_volumes: bool) -> Result<Remova
         lines
             .extend(["remove its networks, secrets, configs and history", rest].map(str::to_owned));
     }
+
+    let mut discarded = Vec::new();
+    if !deletes_data && !services.is_empty() {
+        let seen = usage(cx, name).await?;
+        discarded.extend(
+            services
+                .iter()
+                .flat_map(|own| discarded::of(&own.spec, &seen)),
+        );
+    }
     Ok(Removal {
         lines,
         deletes_data,
         hazards,
+        discarded,
     })
 }

@@ -13,8 +13,8 @@ pub fn databases(seen: &ServiceChecks) -> Vec<Hazard> {
     let hazards = seen.unmounted_databases.iter().map(|path| {
         let name = &seen.name;
         let text = format!(
-            "{name} has the database {path} outside all volumes, and loses it when its task ends. \
-             Save it with \"shoal cp CONTAINER:{path} .\", and keep it in a volume"
+            "{name} has the database {path} outside all volumes, so each task has its own and loses \
+             it at its end. Save it with \"shoal cp CONTAINER:{path} ~\", and keep it in a volume"
         );
         Hazard {
             id: unmounted_prefix(name) + path,
@@ -35,7 +35,7 @@ pub(crate) fn unlinked_files(spec: &ServiceSpec, seen: &ServiceChecks) -> Vec<Ha
     let hazards = places.iter().map(|place| {
         let text = format!(
             "{} has written to {} since {} was replaced on the host, and loses those writes when \
-             its task ends. Save them with \"shoal cp CONTAINER:{1} .\"",
+             its task ends. Save them with \"shoal cp CONTAINER:{1} ~\"",
             spec.name, place.target, place.source
         );
         Hazard::new(Kind::Detach, &place.source, &spec.name, &text)

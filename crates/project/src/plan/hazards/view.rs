@@ -33,7 +33,7 @@ pub struct View<'a> {
     pub after: Vec<ServiceSpec>,
     /// The services that are removed, or that stay although the files no longer have them.
     pub obsolete: BTreeSet<String>,
-    /// The services whose running tasks the change ends.
+    /// The services whose running tasks the change ends, or whose number of tasks it changes.
     pub ended: BTreeSet<String>,
     /// The services that the project builds, or that depend on a server.
     pub applications: BTreeSet<String>,
@@ -67,9 +67,9 @@ impl<'a> View<'a> {
                 return Some(&**old);
             }
             let new = step.write()?;
-            new.old
-                .as_ref()
-                .filter(|_| starts_tasks(new, &survey.existing.networks))
+            new.old.as_ref().filter(|old| {
+                old.spec.mode != new.spec.mode || starts_tasks(new, &survey.existing.networks)
+            })
         });
         // Without the files, the last deployment shows which services are clients.
         let recorded = survey.history.recipe.iter().flat_map(|own| &own.services);

@@ -60,6 +60,8 @@ fn no_command_discards_a_database_outside_volumes_until_that_is_accepted() {
         "restart",
         "stop",
         "scale web=0",
+        "scale web=2",
+        "rm --yes",
         "env set --service web A=1",
         "rename --yes store",
         "check",

@@ -188,7 +188,7 @@ impl Trial<'_> {
 
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
-fn safe_stops_harmful_changes_and_admits_harmless_ones() {
+fn yes_stops_harmful_changes_and_admits_harmless_ones() {
     let host = &Host::local();
 
     shoal(

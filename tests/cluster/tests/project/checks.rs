@@ -137,7 +137,11 @@ fn a_broken_page_is_undone_or_stays_a_problem_until_its_repair() {
     let rotated = [("first-key", "second-key")];
     deploy(host, &rotated, "--yes").success("deploy");
     host.shoal(&["exec", "shop_web", "sh", "-c", "echo 500 >/tmp/code"]);
-    await_check(host, "answers 500");
+    // A check records the loss only once the new task has had its time to start.
+    let check = || try_shoal(host, "project -p shop check").stderr;
+    wait_for("the loss", check, |text| {
+        text.contains(LOST_PAGE) && !text.contains("has just started")
+    });
     await_status(host, LOST_PAGE);
     refused(&deploy(host, &rotated, "--yes"), LOST_PAGE);
 

@@ -133,7 +133,18 @@ impl Planner {
         }
         self.convert_volumes(draft, task)?;
 
+        let pinned = volumes::pinned::volume(&draft.state, &service).map(|(name, node)| {
+            let hostname = volumes::nodes::node_name(&draft.state, node);
+            let location = format!("its volume {name} cannot move from {hostname}");
+            (node, location)
+        });
         let Some(placement) = placement else {
+            if let Some((node, location)) = pinned {
+                let placed = self.place_on(task, node);
+                return placed
+                    .map_err(|reason| format!("{location}, which cannot run the task ({reason})"));
+            }
+
             let likely = volumes::likely_home(&draft.state, &service, task)
                 .or_else(|| volumes::directories::preferred_node(&draft.state, &service));
             if likely.is_some_and(|node| self.place_on(task, node).is_ok()) {
@@ -141,7 +152,16 @@ impl Planner {
             }
             return self.place(now, task, placers);
         };
-        match placement.site(&draft.state, &self.index, task) {
+        let site = match (placement.site(&draft.state, &self.index, task), pinned) {
+            (Site::Home(home, other), Some((node, location))) if home != node => {
+                Site::Wait(format!("{location}, but {other}"))
+            }
+            (Site::Preferred(_) | Site::Anywhere, Some((node, location))) => {
+                Site::Home(node, location)
+            }
+            (site, _) => site,
+        };
+        match site {
             Site::Wait(reason) => return Err(reason),
             Site::Home(node, location) => self
                 .place_on(task, node)

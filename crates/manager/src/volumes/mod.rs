@@ -7,7 +7,7 @@
 //! | Where is the data? | `nodes`, `copies` |
 //! | May an operation start? | `lifecycle` |
 //! | How does it proceed? | `homes`, `moves`, `restore`, `protection`, `replicas` |
-//! | Where and when may a task run? | `fence`, `placement`, `groups`, `commands` |
+//! | Where and when may a task run? | `fence`, `placement`, `pinned`, `groups`, `commands` |
 //! | Under which name does it run? | `hostnames` |
 //! | What must not be deleted? | `needs`, `marks` |
 //!
@@ -28,6 +28,7 @@ pub(crate) mod mounts;
 mod moves;
 pub(crate) mod needs;
 pub(crate) mod nodes;
+pub(crate) mod pinned;
 mod placement;
 pub(crate) mod protection;
 pub(crate) mod replicas;

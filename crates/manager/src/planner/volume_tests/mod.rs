@@ -227,6 +227,30 @@ fn a_service_without_a_policy_waits_for_a_lost_home() {
 }
 
 #[test]
+fn a_task_waits_for_the_node_of_a_volume_with_a_quota() {
+    let (mut world, mut db) = (World::current(), world::unset("db", &["data"]));
+    if let shoal_types::spec::MountKind::Volume { driver_options, .. } =
+        &mut db.task.container.mounts[0].kind
+    {
+        driver_options.insert("size".into(), "1G".into());
+    }
+    world.edit_copy(2, "data", |copy| copy.has_options = true);
+    world.create(db);
+    assert_eq!(world.running("db"), [2]);
+    let home = world.state.node(&node_id(2)).unwrap();
+    assert_eq!(
+        crate::volumes::pinned::stranded(&world.state, home),
+        ["data"]
+    );
+
+    world.set_state(2, NodeState::Down);
+    world.wait(48 * 3600);
+    assert!(world.reason("db").contains("cannot move from node-2"));
+    world.set_state(2, NodeState::Ready);
+    assert_eq!(world.running("db"), [2]);
+}
+
+#[test]
 fn the_copy_of_a_released_volume_is_never_overwritten() {
     let mut world = database(Follow);
     world.set_state(1, NodeState::Down);

@@ -165,6 +165,41 @@ fn a_server_on_a_file_server_is_replaced_only_after_its_node_was_removed() {
 }
 
 #[test]
+fn the_single_replica_of_a_project_on_a_file_server_waits_for_its_lost_node() {
+    type Edit = fn(&mut ServiceSpec);
+    let edits: [(Edit, usize); 4] = [
+        (|_| {}, 0),
+        (|app| app.extensions.compose = false, 1),
+        (|app| app.task.container.mounts[0].read_only = true, 1),
+        (
+            |app| {
+                drop(
+                    app.labels
+                        .insert(ServiceSpec::WRITERS_LABEL.into(), "many".into()),
+                )
+            },
+            1,
+        ),
+    ];
+    for (edit, running) in edits {
+        let (mut world, mut app) = (World::current(), world::unset("app", &["media"]));
+        app.extensions.compose = true;
+        nfs(&mut app.task.container.mounts[0].kind);
+        edit(&mut app);
+        world.create(app);
+
+        let node = world.running("app")[0];
+        world.set_state(node, NodeState::Down);
+        world.wait(48 * 3600);
+        assert_eq!(world.running("app").len(), running);
+
+        world.commit(vec![Change::RemoveNode { id: node_id(node) }]);
+        world.settle();
+        assert_eq!(world.running("app").len(), 1);
+    }
+}
+
+#[test]
 fn clients_and_servers_with_their_own_directories_are_not_held() {
     let edits: [fn(&mut ServiceSpec); 3] = [
         |db| db.task.container.args = vec!["pg_dump".into()],

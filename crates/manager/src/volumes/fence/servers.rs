@@ -161,6 +161,12 @@ fn source(mount: &Mount, expand: impl Fn(&str) -> String) -> Option<(bool, PathB
     Some((is_shared, path(&root).join(expand(subpath))))
 }
 
+/// Returns whether the container can write to a file server.
+pub(super) fn writes_to_file_server(container: &ContainerSpec) -> bool {
+    let mut written = container.mounts.iter().filter(|mount| !mount.read_only);
+    written.any(|mount| source(mount, str::to_owned).is_some_and(|(is_shared, _)| is_shared))
+}
+
 /// Returns whether the tasks of `spec` are servers whose files outlive them.
 pub(crate) fn is_server(spec: &ServiceSpec) -> bool {
     data_mount(&spec.task.container, &spec.labels)

@@ -5,10 +5,14 @@ use std::sync::Arc;
 use shoal_raft_store::State;
 use shoal_types::{
     Desired, NodeId,
+    database::allows_many_writers,
     object::{NodeDescription, NodeState, Service, Task, Volume},
 };
 
-use super::{guests::exclusion, servers::Server};
+use super::{
+    guests::exclusion,
+    servers::{Server, writes_to_file_server},
+};
 use crate::volumes::{
     copies::{outage, outdated::superseded, split},
     mounts,
@@ -87,9 +91,20 @@ pub(crate) fn is_moving_out(state: &State, task: &Task) -> bool {
     followed_volumes(state, task).any(|volume| volume.body.moving.is_some())
 }
 
+/// Returns whether the service is a project's single replica on a file server. Such a program
+/// expects no second writer, and a node that is only cut off would keep one running.
+fn is_lone_writer(service: &Service) -> bool {
+    let spec = &service.spec;
+    spec.extensions.compose
+        && service.replicas() == Some(1)
+        && !allows_many_writers(&spec.labels)
+        && writes_to_file_server(&spec.task.container)
+}
+
 /// Returns whether only the task's node may declare that the task has ended, because a successor relies on that.
 pub(crate) fn is_fenced(state: &State, task: &Task) -> bool {
-    let is_single = |service: &Arc<Service>| service.spec.extensions.single_writer;
+    let is_single =
+        |service: &Arc<Service>| service.spec.extensions.single_writer || is_lone_writer(service);
     // A removed service may be created again.
     let was_single = || {
         task.is_single_writer()
@@ -142,12 +157,29 @@ fn is_rival(task: &Task, other: &Task) -> bool {
     is_related && other.id != task.id && other.node.is_some() && !other.status.state.is_terminal()
 }
 
+/// Describes `task` if it may still be running on a node that is down.
+fn unreachable_writer(state: &State, task: &Task) -> Option<String> {
+    let node = state.node(&task.node?)?;
+    let name = node_name(state, node.id);
+    (node.status.state == NodeState::Down && !task.status.state.is_terminal()).then(|| {
+        format!(
+            "its predecessor may still be running on {name}, which is down. \
+             If that machine is off: shoal node rm --force {name}"
+        )
+    })
+}
+
 /// Returns why a task of a service with a single writer cannot be assigned yet. Its predecessors include all tasks of a
 /// removed service of the same name.
 pub(crate) fn unconfirmed_writer(state: &State, task: &Task) -> Option<String> {
     let service = state.service(&task.service)?;
     if !service.spec.extensions.single_writer {
-        return None;
+        if !is_lone_writer(service) {
+            return None;
+        }
+        // Its one-off commands and its start-first updates may still overlap with it.
+        let mut others = state.tasks_of(service.id);
+        return others.find_map(|other| unreachable_writer(state, other));
     }
     if let Some(other) = state.tasks().find(|other| is_rival(task, other)) {
         return Some(format!(
@@ -168,14 +200,10 @@ pub(crate) fn unconfirmed_writer(state: &State, task: &Task) -> Option<String> {
         .chain(former)
         .filter(|other| !other.status.state.is_terminal());
     stopping.find_map(|other| {
-        let node = state.node(&other.node?)?;
-        let name = node_name(state, node.id);
-        if node.status.state == NodeState::Down {
-            return Some(format!(
-                "its predecessor may still be running on {name}, which is down. \
-                 If that machine is off: shoal node rm --force {name}"
-            ));
+        if let Some(reason) = unreachable_writer(state, other) {
+            return Some(reason);
         }
+        let name = node_name(state, state.node(&other.node?)?.id);
         // The orchestrator starts a prepared task, but it considers only the tasks of one service.
         (task.desired != Desired::Ready || other.service != task.service)
             .then(|| format!("its predecessor is still stopping on {name}"))

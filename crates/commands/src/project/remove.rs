@@ -54,6 +54,7 @@ pub(super) async fn run(project: &Project<'_>, args: &RemoveArgs) -> Result {
         consent
             .confirmation
             .ask(&format!("Remove {name}?"), "Nothing was removed")?;
+        remove::give_up(&session.engine(), name, &discarded).await?;
         Box::pin(stack::remove_and_wait(session, name)).await
     }
 }

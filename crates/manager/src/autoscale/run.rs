@@ -6,7 +6,7 @@ use shoal_raft_store::{Change, State, Store};
 use shoal_types::{ServiceId, Timestamp, Version};
 
 use super::{load, policy::Window};
-use crate::{hub::Hub, propose, usage::ClusterUsage};
+use crate::{hub::Hub, projects::checks::unmounted, propose, usage::ClusterUsage};
 
 /// Nodes take their samples at the same time. This delay lets one decision cover all their reports.
 const DEBOUNCE: Duration = Duration::from_millis(500);
@@ -45,7 +45,7 @@ impl Autoscaler {
             let load = load::measure(state, usage, service, settings, now);
             let to = window.decide(settings, from, load, now);
             self.windows.insert((id, spec_version), window);
-            if to != from {
+            if to != from && unmounted::database(state, service).is_none() {
                 let name = service.spec.name.clone();
                 steps.push(Step {
                     id,

@@ -7,12 +7,16 @@ use shoal_types::{
     NodeId, RaftId, Version,
     nat::LayoutError,
     object::{Node, NodeState},
-    spec::{NodeSpec, Role},
+    spec::{Availability, NodeSpec, Role},
 };
 use tokio::time::sleep;
 
 use super::{error::ControlError, handle::Control};
-use crate::retirement::{Action, record};
+use crate::{
+    projects::checks::unmounted,
+    retirement::{Action, record},
+    volumes::{needs, pinned},
+};
 
 /// How long to wait for a demoted manager to leave the Raft group. This is usually quick, unless its removal would
 /// break the quorum.
@@ -41,6 +45,10 @@ impl Control {
             if let Some(manager) = &node.manager {
                 self.check_demotion(manager.raft).await?;
             }
+        }
+
+        if spec.availability == Availability::Drain && node.spec.availability != spec.availability {
+            self.keep_databases(unmounted::obstacles_on(&state, id).next())?;
         }
 
         crate::recovery::drop_overridden(&node.spec, &mut spec);
@@ -137,10 +145,9 @@ impl Control {
 
 /// Returns why the removal of `node` needs `force`.
 fn removal_refusal(state: &State, node: &Node) -> Option<String> {
-    let (id, stranded) = (
-        node.id,
-        crate::volumes::needs::stranded(state, node).join(", "),
-    );
+    let mut stranded = needs::stranded(state, node);
+    stranded.extend(pinned::stranded(state, node));
+    let (id, stranded) = (node.id, stranded.join(", "));
     match (node.status.state == NodeState::Ready, stranded.is_empty()) {
         (false, true) => None,
         (true, true) => Some(format!(

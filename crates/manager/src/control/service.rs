@@ -5,7 +5,7 @@ use shoal_raft_store::{Applied, Change, Rejection, State};
 use shoal_transport::clock;
 use shoal_types::{
     ServiceId, Version,
-    object::{RunStep, UpdateState, UpdateStatus},
+    object::{Kind, RunStep, UpdateState, UpdateStatus},
     spec::{ServiceSpec, stack_of},
 };
 
@@ -13,7 +13,7 @@ use super::{error::ControlError, handle::Control, validate};
 use crate::{
     allocate,
     confine::inherit_mark,
-    projects::{activity, follow},
+    projects::{activity, checks::unmounted, follow},
 };
 
 impl Control {
@@ -32,7 +32,8 @@ impl Control {
         mut spec: ServiceSpec,
     ) -> Result<Applied, ControlError> {
         let state = self.basis().await?;
-        let stored = &state.existing_service(id)?.spec;
+        let service = state.existing_service(id)?;
+        let stored = &service.spec;
         if stored.is_one_off() {
             let message = format!(
                 "{} is a one-off command, which cannot be updated",
@@ -47,6 +48,7 @@ impl Control {
         }
         inherit_mark(stored, &mut spec);
         validate::service(&state, Some(id), &spec)?;
+        self.keep_databases(unmounted::update_obstacle(&state, service, &spec))?;
         let spec = Box::new(spec);
         self.propose(Change::UpdateServiceSpec { id, version, spec })
             .await
@@ -69,7 +71,12 @@ impl Control {
         id: ServiceId,
         version: Version,
     ) -> Result<Applied, ControlError> {
-        self.basis().await?;
+        let state = self.basis().await?;
+        let service = state.existing_service(id)?;
+        if let Some(previous) = &service.previous {
+            self.keep_databases(unmounted::update_obstacle(&state, service, &previous.spec))?;
+        }
+
         let update = UpdateStatus {
             state: UpdateState::RollbackStarted,
             started_at: clock::now(),
@@ -100,6 +107,11 @@ impl Control {
     }
 
     pub async fn remove_service(&self, id: ServiceId) -> Result<Applied, ControlError> {
+        let state = self.store.state();
+        if let Some(service) = state.service(&id) {
+            self.keep_databases(unmounted::obstacle(&state, service, |_| true))?;
+        }
+
         crate::backups::commit(&self.store, &|state| {
             let stack = state
                 .service(&id)
@@ -125,6 +137,17 @@ impl Control {
             let _ = self.propose(Change::RemoveService { id }).await;
         }
         Ok(applied)
+    }
+
+    /// Fails with an obstacle from [`unmounted`], unless a plan has already shown it as a hazard.
+    pub(super) fn keep_databases(&self, obstacle: Option<String>) -> Result<(), ControlError> {
+        match obstacle.filter(|_| self.lease.is_none()) {
+            Some(message) => Err(ControlError::InUse {
+                kind: Kind::Service,
+                message,
+            }),
+            None => Ok(()),
+        }
     }
 }
 

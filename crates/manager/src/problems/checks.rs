@@ -12,7 +12,10 @@ use super::{
     findings::{Findings, quoted},
     problem::ProblemKind,
 };
-use crate::projects::deployments::{facts, records};
+use crate::projects::{
+    checks::unmounted,
+    deployments::{facts, records},
+};
 
 /// How long a release is reported whose predecessor fails on its data.
 const ROLLBACK_NOTICE: Duration = Duration::from_hours(1);
@@ -48,18 +51,9 @@ fn check_losses(findings: &mut Findings<'_>, stack: &str) {
 /// A crash or a reboot loses such a database too, so it cannot wait for the next plan's hazard.
 fn check_unmounted(findings: &mut Findings<'_>, stack: &str) {
     let state = findings.state;
-    let baselines = facts::of(state, stack)
-        .into_iter()
-        .flat_map(|facts| &facts.services);
-    for (name, baseline) in baselines {
-        let mut paths = baseline
-            .behavior
-            .unmounted_databases
-            .difference(&baseline.expendable);
-        let service = state
-            .service_named(name)
-            .filter(|own| own.replicas() != Some(0));
-        if let (Some(path), Some(service)) = (paths.next(), service) {
+    for service in state.services_in_stack(stack) {
+        let path = unmounted::database(state, service);
+        if let Some(path) = path.filter(|_| service.replicas() != Some(0)) {
             let message =
                 format!("has the database {path} outside all volumes, so a restart would lose it");
             let command = format!("shoal project -p {} check", quoted(stack));

@@ -141,7 +141,7 @@ fn is_plain(word: &str) -> bool {
 }
 
 /// Quotes `word` for a POSIX shell, if it needs quotes.
-pub(super) fn quoted(word: &str) -> Cow<'_, str> {
+pub(crate) fn quoted(word: &str) -> Cow<'_, str> {
     if is_plain(word) {
         return word.into();
     }

@@ -11,7 +11,7 @@ mod databases;
 mod deployments;
 mod failures;
 mod faults;
-mod findings;
+pub(crate) mod findings;
 mod follow;
 mod groups;
 mod hosts;

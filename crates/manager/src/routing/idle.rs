@@ -49,7 +49,10 @@ impl IdleServices {
             };
             if service.extensions.asleep {
                 changes.extend(wanted.contains(&id).then(|| set(false)));
-            } else if !is_silent && is_settled(state, service) {
+            } else if !is_silent
+                && is_settled(state, service)
+                && crate::projects::checks::unmounted::database(state, service).is_none()
+            {
                 let kept = before
                     .get(&id)
                     .filter(|(version, _)| *version == spec_version && !wanted.contains(&id));

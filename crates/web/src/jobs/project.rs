@@ -180,7 +180,7 @@ pub(super) async fn remove(cx: &Context, run: &Run) -> Result {
         lines,
         deletes_data,
         discarded,
-        ..
+        hazards,
     } = ops::remove::plan(cx, name, run.form.is_set("volumes")).await?;
     if deletes_data && require(cx, name).await?.backup_at.0.is_none() {
         cx.note("WARNING: the project has no backup");
@@ -192,16 +192,19 @@ pub(super) async fn remove(cx: &Context, run: &Run) -> Result {
         lines,
         deletes_data,
         hazards: discarded
-            .into_iter()
-            .map(|own| (own.id, own.text))
+            .iter()
+            .map(|own| (own.id.clone(), own.text.clone()))
+            .chain(hazards.clone())
             .collect(),
         command: run.command("rm") + &run.switch("volumes"),
         ..Review::default()
     })?;
 
     if deletes_data {
-        ops::remove::purge::run(cx, name, &[]).await.map(drop)
+        let accepted: Vec<_> = hazards.into_keys().collect();
+        ops::remove::purge::run(cx, name, &accepted).await.map(drop)
     } else {
+        ops::remove::give_up(cx, name, &discarded).await?;
         Box::pin(ops::remove::objects::run(
             cx,
             &[name.to_owned()],

@@ -113,6 +113,7 @@ fn files_in_a_host_path_keep_their_server_after_the_service_has_moved() {
 
     deploy_on("node2");
     assert_kept();
+    refused(&servers.try_sh("shoal node rm node2"), "/srv/media");
     contains_all(&deploy_on("node1"), &["stays on node2"]);
     assert_kept();
 

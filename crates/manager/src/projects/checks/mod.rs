@@ -8,6 +8,7 @@ pub(crate) mod run;
 mod subject;
 #[cfg(test)]
 mod tests;
+pub(crate) mod unmounted;
 mod verdict;
 pub mod writers;
 

@@ -3,7 +3,7 @@
 pub mod objects;
 pub mod purge;
 
-use shoal_api_types::wire::{FollowPhase, Map};
+use shoal_api_types::wire::{ChecksRequest, FollowPhase, Map};
 
 use crate::{
     error::{CliError, Result},
@@ -21,6 +21,19 @@ pub struct Removal {
     pub hazards: Map,
     /// The data that ends with the tasks, although the user means to keep the project's data.
     pub discarded: Vec<Hazard>,
+}
+
+/// Tells the leader that a user has accepted [`Removal::discarded`]. It refuses the removal otherwise.
+pub async fn give_up(cx: &Context, name: &str, discarded: &[Hazard]) -> Result {
+    if !discarded.is_empty() {
+        let request = ChecksRequest {
+            learn: true,
+            accept: discarded.iter().map(|own| own.id.clone()).collect(),
+            ..ChecksRequest::default()
+        };
+        cx.check_stack(name, &request).await?;
+    }
+    Ok(())
 }
 
 pub async fn plan(cx: &Context, name: &str, with_volumes: bool) -> Result<Removal> {

@@ -157,7 +157,7 @@ pub(crate) async fn run(session: &Session, command: VolumeCommand) -> Result {
         }
         VolumeCommand::Merge(args) => Box::pin(merge::run(api, &args)).await,
         VolumeCommand::Restore(args) => {
-            support::explained(api, Box::pin(restore::run(api, &args)).await).await
+            support::explained(api, Box::pin(restore::run(session, &args)).await).await
         }
         VolumeCommand::Snapshot(command) => {
             support::explained(api, Box::pin(snapshot::run(session, command)).await).await

@@ -144,13 +144,14 @@ async fn apply(session: &Session, plan: &BalancePlan, planned: &BalanceMove) -> 
     ))?;
 
     if let Some(volume) = planned.volumes.first() {
-        arrival::move_volume(
+        Box::pin(arrival::move_volume(
             session,
             volume,
             (&planned.to, node),
             &planned.services,
+            (&Default::default(), Default::default()),
             false,
-        )
+        ))
         .await?;
         return output::line(format!(
             "{}: running on {node}",

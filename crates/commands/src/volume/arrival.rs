@@ -9,7 +9,10 @@ use shoal_api_types::{
     client::{Client, Filters},
     wire::{Task, TaskState},
 };
-use shoal_project::{run::wait::Wait, text::printable};
+use shoal_project::{
+    model::options::OnLoss, ops::volumes::checked, plan::safety::Safety, run::wait::Wait,
+    text::printable,
+};
 
 use super::cluster::wait_for_move;
 use crate::{
@@ -26,12 +29,13 @@ pub(crate) const PROOF: Duration = Duration::from_secs(5);
 const MAX_FAILURES: usize = 3;
 
 /// Moves the volume `name` to the node with this ID and name. Fails unless the services that ran with
-/// it run again. Besides those that mount a moved volume, `group` may name others that follow it.
+/// it run again, and their projects pass their checks. Besides those that mount a moved volume, `group` may name others that follow it.
 pub(crate) async fn move_volume(
     session: &Session,
     name: &str,
     (target, node): (&str, &str),
     group: &[String],
+    consent: (&Safety, OnLoss),
     is_quiet: bool,
 ) -> Result {
     let api = &session.api;
@@ -50,35 +54,39 @@ pub(crate) async fn move_volume(
         .await?;
     let on_target = api.tasks(&Filters::default().with("node", target)).await?;
 
-    api.move_volume(name, target).await?;
-    wait_for_move(session, name, (target, node), is_quiet).await?;
-
-    // The volumes of a group move together.
-    let mut moved = volumes_on(api, target).await?;
-    moved.retain(|volume, _| neighbors.contains_key(volume));
-    let services: BTreeSet<&String> = moved.values().flatten().chain(group).collect();
     let mut expected = Vec::new();
-    for name in services {
-        let service = match api.service(name, false).await {
-            Err(error) if error.is_not_found() => continue,
-            service => service?,
-        };
-        let own = earlier
-            .iter()
-            .filter(|task| task.service_id == service.id && is_running(task));
-        let slots: BTreeSet<u64> = own.map(|task| task.slot).collect();
-        // A stopped service has no task that could start again, and a job ends by itself.
-        if !slots.is_empty() && !service.spec.mode.is_job() {
-            expected.push((name.clone(), slots));
-        }
-    }
+    let change = async {
+        api.move_volume(name, target).await?;
+        wait_for_move(session, name, (target, node), is_quiet).await?;
 
-    let Some(failure) = failure_on(api, &expected, target, &on_target).await? else {
+        // The volumes of a group move together.
+        let mut moved = volumes_on(api, target).await?;
+        moved.retain(|volume, _| neighbors.contains_key(volume));
+        let services: BTreeSet<&String> = moved.values().flatten().chain(group).collect();
+        for name in services {
+            let service = match api.service(name, false).await {
+                Err(error) if error.is_not_found() => continue,
+                service => service?,
+            };
+            let own = earlier
+                .iter()
+                .filter(|task| task.service_id == service.id && is_running(task));
+            let slots: BTreeSet<u64> = own.map(|task| task.slot).collect();
+            // A stopped service has no task that could start again, and a job ends by itself.
+            if !slots.is_empty() && !service.spec.mode.is_job() {
+                expected.push((name.clone(), slots));
+            }
+        }
+        failure_on(api, &expected, target, &on_target).await
+    };
+    let users = [neighbors.get(name).map_or(&[][..], Vec::as_slice), group].concat();
+    let cx = session.engine();
+    let Some(failure) = checked(&cx, &users, consent, is_quiet, Box::pin(change)).await? else {
         return Ok(());
     };
     let from = printable::one_line(&home.hostname);
     output::note(format!(
-        "The tasks do not run on {node}. Moving {name} back to {from}."
+        "The services do not work on {node}. Moving {name} back to {from}."
     ));
     let back = async {
         api.move_volume(name, &home.id).await?;

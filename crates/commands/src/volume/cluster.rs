@@ -14,6 +14,10 @@ use crate::{
 
 #[derive(Debug, Args)]
 pub(crate) struct MoveArgs {
+    #[command(flatten)]
+    safety: opts::hazards::SafetyArgs,
+    #[command(flatten)]
+    confirmation: opts::Confirmation,
     /// Exit without waiting for the move and its tasks, and do not move back if they fail
     #[arg(short, long)]
     detach: bool,
@@ -131,7 +135,17 @@ pub(super) async fn start_move(session: &Session, args: &MoveArgs) -> Result {
         api.move_volume(name, &target).await?;
         return output::line(name);
     }
-    super::arrival::move_volume(session, name, (&target, &args.node), &[], args.quiet).await
+    let consent = (&args.safety.consent(), args.confirmation.on_loss());
+    let target = (target.as_str(), args.node.as_str());
+    Box::pin(super::arrival::move_volume(
+        session,
+        name,
+        target,
+        &[],
+        consent,
+        args.quiet,
+    ))
+    .await
 }
 
 /// Waits until the volume is on the node with this ID and name.

@@ -8,6 +8,7 @@ use shoal_api_types::{
 };
 use shoal_project::{
     model::event::{Fraction, ProgressLines as _},
+    ops::volumes::check_restore,
     run::wait::Wait,
     text::human,
 };
@@ -15,9 +16,10 @@ use shoal_types::wire::SnapshotKind;
 
 use crate::{
     error::{CliError, Result},
-    opts::Preview,
+    opts::{Preview, hazards::SafetyArgs},
     output::{self, Terminal, progress::Board},
     service::node_id,
+    session::Session,
     time::{Clock, TimeError, TypedTime, display_zone},
 };
 
@@ -30,7 +32,9 @@ pub(crate) struct RestoreArgs {
     /// Cancel the restore that is in progress
     #[arg(long, conflicts_with_all = ["from", "target", "node", "plan"])]
     cancel: bool,
-    /// Exit without waiting for the restore to finish
+    #[command(flatten)]
+    safety: SafetyArgs,
+    /// Exit without waiting for the restore and its services
     #[arg(short, long)]
     detach: bool,
     #[command(flatten)]
@@ -51,8 +55,9 @@ pub(crate) struct RestoreArgs {
     volume: String,
 }
 
-/// Fails unless the data is in place. The restore continues if the command is interrupted.
-pub(super) async fn run(api: &Client, args: &RestoreArgs) -> Result {
+/// Fails unless the data is in place, and its services work. The restore continues if the command is interrupted.
+pub(super) async fn run(session: &Session, args: &RestoreArgs) -> Result {
+    let api = &session.api;
     if args.cancel {
         api.cancel_restore(&args.volume).await?;
         return output::line(&args.volume);
@@ -88,7 +93,10 @@ pub(super) async fn run(api: &Client, args: &RestoreArgs) -> Result {
         return Ok(());
     }
 
-    wait(api, &plan, args.quiet).await
+    wait(api, &plan, args.quiet).await?;
+    let (cx, consent) = (session.engine(), args.safety.consent());
+    let checked = Box::pin(check_restore(&cx, &plan, &consent, args.quiet)).await;
+    checked.map_err(|error| error.wrap(format!("{} was restored, but ", plan.volume), ""))
 }
 
 /// Parses a date or an age. Digits alone are part of a backup's ID, so a wrong ID is an error.

@@ -15,3 +15,4 @@ pub mod restore;
 pub mod rollback;
 pub mod undeployed;
 pub mod variables;
+pub mod volumes;

@@ -42,6 +42,53 @@ fn scaling_that_breaks_a_page_is_undone() {
 }
 
 #[test]
+fn a_restored_volume_must_serve_the_pages() {
+    let host = &with_images(Host::local());
+    let page = "[ -e /uploads/old-password ] && CODE=500";
+    build(host, "site:1", &SITE.replace("echo >>/tmp/requests", page));
+    deploy(
+        host,
+        &[("uploads: ,", "uploads: {x-protect: true},")],
+        "--yes",
+    )
+    .success("deploy");
+    await_facts(host);
+
+    shoal(host, "volume snapshot create shop_uploads good");
+    run(host, "project exec web touch /uploads/old-password");
+    shoal(host, "volume snapshot create shop_uploads bad");
+    run(host, "project exec web rm /uploads/old-password");
+
+    let restored = try_shoal(host, "volume restore shop_uploads --from bad");
+    refused(&restored, "shop_uploads was restored, but");
+    refused(&restored, LOST_PAGE);
+    shoal(host, "volume restore shop_uploads --from good");
+    contains_all(&run(host, "project check"), &["answers 200"]);
+}
+
+#[test]
+fn a_volume_moves_back_if_its_page_fails_on_the_new_node() {
+    let cluster = Cluster::formed(1, 1);
+    let host = cluster.host(0);
+    build_images(host);
+    let page = "[ $NODE = node1 ] || CODE=500";
+    build(host, "site:1", &SITE.replace("echo >>/tmp/requests", page));
+    shoal(host, "node update --availability pause node2");
+    deploy(
+        host,
+        &[("API_KEY: first-key", "NODE: '{{.Node.Hostname}}'")],
+        "--yes",
+    )
+    .success("deploy");
+    await_facts(host);
+    shoal(host, "node update --availability active node2");
+
+    let moved = try_shoal(host, "volume move --yes shop_uploads node2");
+    refused(&moved, LOST_PAGE);
+    refused(&moved, "is back on node1 with all writes");
+}
+
+#[test]
 fn a_renamed_project_must_serve_the_pages_of_its_old_name() {
     let host = &shop_that_needs("timeout 3 nc shop_db 5432 -e true");
     let file = host.path("compose.yaml");

@@ -293,7 +293,7 @@ pub(crate) async fn update(
     let keeps_image = rollback || backend.lease.is_some() || query.flag("keepImage");
     if !keeps_image
         && !is_other_namespace
-        && let Some(warning) = pin_newest_build(&mut headers, &service.spec.task, &mut spec)
+        && let Some(warning) = pin_newest_build(&mut headers, &service.spec, &mut spec)
     {
         warnings.get_or_insert_default().push(warning);
     }

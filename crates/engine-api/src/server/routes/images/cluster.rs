@@ -202,18 +202,26 @@ pub(crate) fn describe_image(
 }
 
 /// Makes a forced update deploy the newest build of an unchanged cluster image, as it did before such images were pinned.
-/// Returns a warning if the image of `spec` was replaced.
+/// Returns a warning if there is such a build.
+///
+/// A project keeps its image, because its tag also names the builds of refused and undone deployments.
 pub(crate) fn pin_newest_build(
     headers: &mut HeaderMap,
-    current: &TaskSpec,
+    stored: &ServiceSpec,
     spec: &mut wire::ServiceSpec,
 ) -> Option<String> {
+    let current = &stored.task;
     let is_forced = spec.task_template.force_update > current.force_update;
     if !is_forced || current.cluster_image().is_none() || spec.image() != current.container.image {
         return None;
     }
     let (name, _) = current.container.image.split_once('@')?;
     let rebuilt = headers.remove(REBUILT)?;
+    if stored.extensions.compose {
+        return Some(format!(
+            "The image {name} was rebuilt, but the service keeps its deployed build. To replace it, run: shoal deploy"
+        ));
+    }
     let (node, id) = rebuilt.to_str().ok()?.split_once(' ')?;
     headers.insert(HOLDER, HeaderValue::from_str(node).ok()?);
     spec.container_mut().image = format!("{name}@{id}");

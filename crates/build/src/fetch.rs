@@ -49,7 +49,13 @@ impl Build {
                 let checked = self.request.check_fetch();
                 checked.map_err(|error| active.error(error))?;
                 let access = GitAccess::new(&self.credentials, source, copy.keep_git_dir).await;
-                let added = remote::added(self.engine.images(), copy, source, &access).await;
+                let refused = if self.request.blocks_metadata() {
+                    self.engine.datapath().metadata_addresses()
+                } else {
+                    &[]
+                };
+                let added =
+                    remote::added(self.engine.images(), copy, source, &access, refused).await;
                 let (tree, name) = added.map_err(|problem| {
                     active.error(without_login(&format!("ADD {source}: {problem}")))
                 })?;

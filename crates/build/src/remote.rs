@@ -3,6 +3,7 @@
 use std::{
     fs::File,
     io::{self, Read, Seek as _},
+    net::IpAddr,
 };
 
 use rustix::fs::FileType;
@@ -42,6 +43,7 @@ pub(crate) async fn added(
     copy: &Copy,
     source: &str,
     access: &GitAccess,
+    refused: &[IpAddr],
 ) -> Result<(Tree, String), BuildError> {
     let wanted = copy.checksum.as_deref();
     if let Some(repository) = GitUrl::parse(source) {
@@ -53,7 +55,7 @@ pub(crate) async fn added(
         }
         return Ok((Tree::bundle(bundle), ".".to_owned()));
     }
-    let file = download(images, source).await?;
+    let file = download(images, source, refused).await?;
     if let Some(wanted) = wanted.filter(|wanted| *wanted != file.digest.as_str()) {
         return Err(BuildError::request(format!(
             "checksum mismatch: expected {wanted}, got {}",
@@ -109,7 +111,9 @@ pub async fn remote_files(
         let fetched = git::fetch(repository, images, access).await;
         fetched.map_err(context_error(url))?.0
     } else if is_http(url) {
-        let file = download(images, url).await.map_err(context_error(url))?;
+        let file = download(images, url, &[])
+            .await
+            .map_err(context_error(url))?;
         let (images, name) = (images.clone(), dockerfile.to_owned());
         let kept = blocking(move || unpack(&images, file.content, &name));
         kept.await.map_err(context_error(url))?
@@ -157,8 +161,12 @@ fn context_error<E: std::fmt::Display>(url: &str) -> impl FnOnce(E) -> BuildErro
     }
 }
 
-async fn download(images: &ImageStore, url: &str) -> Result<Download, BuildError> {
-    let file = images.download(url).await;
+async fn download(
+    images: &ImageStore,
+    url: &str,
+    refused: &[IpAddr],
+) -> Result<Download, BuildError> {
+    let file = images.download(url, refused).await;
     file.map_err(|error| BuildError::Request(error_chain(&error)))
 }
 

@@ -128,11 +128,20 @@ impl Drop for Guard {
 
 impl Engine {
     /// Runs a step until it exits. Dropping the future kills it.
-    pub async fn run_step(&self, step: Step, output: StepOutput<'_>) -> Result<Ran, EngineError> {
+    pub async fn run_step(
+        &self,
+        mut step: Step,
+        output: StepOutput<'_>,
+    ) -> Result<Ran, EngineError> {
         if self.is_in_memory() {
             let text = "cannot build: this daemon runs tasks in memory only (--null-runtime)";
             return Err(EngineError::Invalid(text.to_owned()));
         }
+        // On a Linux bridge, nothing else stops frames that a step writes itself.
+        if step.blocks_metadata {
+            step.spec.cap_drop.push("CAP_NET_RAW".to_owned());
+        }
+
         let mut guard = Guard::new(self.clone());
         let (id, tools) = (guard.id, &self.inner.tools);
         let (network, context) = self.step_network(step.network, &mut guard).await?;

@@ -3,6 +3,7 @@
 use std::{
     fs::File,
     io::{self, Seek as _},
+    net::{IpAddr, SocketAddr},
 };
 
 use futures_util::StreamExt as _;
@@ -22,6 +23,8 @@ pub enum DownloadError {
     Url(String),
     #[error("the server returned {0}")]
     Refused(StatusCode),
+    #[error("{0} is a metadata service: to use it, give the build the label shoal.metadata=allow")]
+    Metadata(IpAddr),
     #[error(transparent)]
     Client(#[from] RegistryConfigError),
     #[error("failed to download the file")]
@@ -49,8 +52,10 @@ pub struct Download {
 
 impl ImageStore {
     /// Downloads a file, following redirects and using the registry proxy settings.
-    pub async fn download(&self, url: &str) -> Result<Download, DownloadError> {
+    /// Nothing is read from a server at one of the `refused` addresses.
+    pub async fn download(&self, url: &str, refused: &[IpAddr]) -> Result<Download, DownloadError> {
         let url = Url::parse(url).map_err(|error| DownloadError::Url(error.to_string()))?;
+        check_server(&url, None, refused)?;
         let client = self.inner.registry.download_client()?;
         let proxies = self.inner.registry.proxies();
         let response = client.get(url.clone()).send().await.map_err(|source| {
@@ -59,6 +64,7 @@ impl ImageStore {
                 _ => DownloadError::Request(source),
             }
         })?;
+        check_server(response.url(), response.remote_addr(), refused)?;
         if !response.status().is_success() {
             return Err(DownloadError::Refused(response.status()));
         }
@@ -82,6 +88,20 @@ impl ImageStore {
             name: decoded(last),
             modified: modified.map(|time| time.timestamp().as_second()),
         })
+    }
+}
+
+/// `peer` is the other end of the connection, which differs from the URL's host behind a proxy.
+fn check_server(
+    url: &Url,
+    peer: Option<SocketAddr>,
+    refused: &[IpAddr],
+) -> Result<(), DownloadError> {
+    let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']);
+    let mut addresses = host.parse().into_iter().chain(peer.map(|peer| peer.ip()));
+    match addresses.find(|own: &IpAddr| refused.contains(&own.to_canonical())) {
+        Some(address) => Err(DownloadError::Metadata(address)),
+        None => Ok(()),
     }
 }
 

@@ -6,7 +6,7 @@ use std::{
     io,
     net::{IpAddr, Ipv4Addr, SocketAddr},
     os::fd::OwnedFd,
-    sync::mpsc,
+    sync::{Arc, mpsc},
     thread,
     time::Instant,
 };
@@ -58,6 +58,7 @@ pub struct Datapath {
     /// `None` for an [inert](Self::inert) datapath.
     jobs: Option<mpsc::Sender<Message>>,
     uplinks6: Ipv6Net,
+    metadata_addresses: Arc<[IpAddr]>,
 }
 
 /// The datapath could not be opened.
@@ -86,6 +87,7 @@ impl Datapath {
             path: path.clone(),
             source,
         };
+        let metadata_addresses = config.metadata_addresses.as_slice().into();
         let dns = Dns::open(&config).await;
         let mut state = State::open(config, dns).map_err(failed)?;
         let (jobs, queue) = mpsc::channel();
@@ -99,13 +101,26 @@ impl Datapath {
             })
             .map_err(failed)?;
         let jobs = Some(jobs);
-        Ok(Self { jobs, uplinks6 })
+        Ok(Self {
+            jobs,
+            uplinks6,
+            metadata_addresses,
+        })
     }
 
     /// Returns a datapath that never touches the kernel: changes succeed without effect, and queries find nothing.
     pub fn inert(uplinks6: Ipv6Net) -> Self {
         let jobs = None;
-        Self { jobs, uplinks6 }
+        Self {
+            jobs,
+            uplinks6,
+            metadata_addresses: Arc::default(),
+        }
+    }
+
+    /// Returns [`NetworkConfig::metadata_addresses`].
+    pub fn metadata_addresses(&self) -> &[IpAddr] {
+        &self.metadata_addresses
     }
 
     /// Returns the subnet of the uplinks' IPv6 addresses. Its first 48 bits are unique to this instance and never change

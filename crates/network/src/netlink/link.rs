@@ -121,6 +121,11 @@ impl Batch {
         self.message(label, RTM_NEWLINK, 0, &link_header(index, flags, IFF_UP));
     }
 
+    pub(crate) fn set_group(&mut self, index: u32, group: u32) {
+        self.change_link(format!("set the group of interface {index}"), index)
+            .attr_u32(27, group);
+    }
+
     pub(crate) fn rename(&mut self, index: u32, name: &str) {
         self.change_link(format!("rename interface {index}"), index)
             .attr_str(3, name);

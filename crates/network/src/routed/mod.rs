@@ -320,6 +320,10 @@ impl Network {
         Ok(differences)
     }
 
+    pub(crate) fn netfilter(&mut self) -> &mut Socket {
+        &mut self.ruleset.socket
+    }
+
     fn wanted_table<'a>(
         &self,
         config: &NetworkConfig,

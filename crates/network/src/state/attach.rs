@@ -36,6 +36,13 @@ impl State {
             blocked.map_err(AttachError::Namespace)?;
         }
         self.connect(container, &group.owner, &group.endpoints)?;
+        for endpoint in group.endpoints.iter().filter(|_| group.blocks_metadata) {
+            if let Some(network) = self.networks.get_mut(&endpoint.network) {
+                let addresses = &self.config.metadata_addresses;
+                let blocked = metadata::block_in(network, endpoint.addr, addresses);
+                blocked.map_err(AttachError::Namespace)?;
+            }
+        }
         let served = self.dns.attach(container.as_fd(), group);
         served.map_err(AttachError::Dns)
     }

@@ -1,7 +1,7 @@
 //! Projects and their builds cannot reach a metadata service. A mock at the address of the test's
 //! client stands for it, and is also the name server, as on Google Cloud.
 
-use std::fs;
+use std::{fs, process::Command};
 
 use cluster_tests::{
     Cluster,
@@ -55,6 +55,21 @@ fn a_project_reaches_the_metadata_service_only_with_its_label() {
         let output = try_shoal(host, &format!("exec shop_{service}.1 {fetch}"));
         refused(&output, "Connection refused");
     }
+    // A program that writes its own frames passes by the table in its namespace.
+    let pid = shoal(host, "ps -q --filter name=shop_built");
+    let pid = shoal(host, &format!("inspect -f {{{{.State.Pid}}}} {pid}"));
+    let mut flush = Command::new("nsenter");
+    flush.args([
+        "-n",
+        "-t",
+        pid.trim(),
+        "nft",
+        "delete table inet shoal-metadata",
+    ]);
+    assert!(flush.status().unwrap().success());
+    let output = try_shoal(host, &format!("exec shop_built.1 {fetch}"));
+    refused(&output, "Connection refused");
+
     shoal(host, &format!("exec shop_allowed.1 {fetch}"));
     let one_off = |service| try_shoal(host, &format!("project -p shop run {service} {fetch}"));
     refused(&one_off("built"), "Connection refused");
@@ -66,6 +81,14 @@ fn a_project_reaches_the_metadata_service_only_with_its_label() {
     assert!(names.contains("192.0.2.7"), "{names}");
     let url = cluster.url(0, 8080) + "etc/passwd";
     cluster.client().get(&url).unwrap();
+
+    let add = format!(
+        "FROM busybox:1\nADD http://{}:2525/ /key\n",
+        Cluster::CLIENT
+    );
+    directory(host, "app", &[("Dockerfile", &add)]);
+    let output = try_shoal(host, &format!("deploy --yes -p shop -f {file}"));
+    refused(&output, "is a metadata service");
 }
 
 #[test]

@@ -30,6 +30,7 @@ const META_IIFNAME: u32 = 6;
 const META_OIFNAME: u32 = 7;
 const META_NFPROTO: u32 = 15;
 const META_L4PROTO: u32 = 16;
+const META_IIFGROUP: u32 = 21;
 /// `NFT_CT`_* keys.
 const CT_STATE: u32 = 0;
 const CT_DIRECTION: u32 = 1;
@@ -119,6 +120,8 @@ pub(crate) enum Expr {
     /// The interface's name starts with this.
     FromPrefix(String),
     ToPrefix(String),
+    /// Matches the group of the incoming interface.
+    FromGroup(u32),
     /// The name of the interface that the packet came by.
     Incoming(u32),
     Outgoing(u32),
@@ -237,6 +240,10 @@ impl Expr {
                     .attr_be32(5, NFT_LOOKUP_F_INV);
             }),
             Self::FromPrefix(name) => interface(batch, META_IIFNAME, name.as_bytes()),
+            Self::FromGroup(group) => {
+                meta(batch, META_IIFGROUP, reg::R0);
+                equals(batch, &group.to_ne_bytes());
+            }
             Self::ToPrefix(name) => interface(batch, META_OIFNAME, name.as_bytes()),
             Self::Incoming(to) => meta(batch, META_IIFNAME, *to),
             Self::Outgoing(to) => meta(batch, META_OIFNAME, *to),

@@ -104,7 +104,7 @@ async fn import(backend: Backend, query: &Query, body: Body) -> ApiResult<Respon
     let archive = match query.text("fromSrc") {
         "-" => reader(body),
         url => {
-            let file = backend.engine.images().download(url).await;
+            let file = backend.engine.images().download(url, &[]).await;
             let file = file.map_err(|error| {
                 let text = format!("fromSrc {url}: {}", error_chain(&error));
                 ApiError::bad_request(shoal_build::without_login(&text))

@@ -17,7 +17,7 @@ use crate::{
 
 const TIMEOUT: Duration = Duration::from_mins(1);
 
-/// Fails for a service that has crashed instead of listening. One that still runs may only be slow.
+/// Fails if a service opens none of those ports. Nothing is undone, because it may only be slow.
 pub(crate) async fn wait(cx: &Context, stack: &str, plan: &Plan) -> Result {
     let created = plan
         .steps
@@ -56,22 +56,24 @@ pub(crate) async fn wait(cx: &Context, stack: &str, plan: &Plan) -> Result {
         })
         .await?;
 
-    for ServiceSpec { name, .. } in closed {
-        let text = format!("{name} is deployed, but does not listen behind its published port");
-        let tasks = cx.tasks(&Filters::default().with("service", name)).await?;
-        if tasks
-            .iter()
-            .any(|task| task.status.state == TaskState::Failed)
-        {
-            return Err(CliError::message(format!(
-                "{text}, and has crashed. See its output with: shoal service logs {name}"
-            )));
-        }
-        cx.note(format!(
-            "WARNING: {text} yet. Check it again with: shoal project -p {stack} check"
-        ));
-    }
-    Ok(())
+    let Some(ServiceSpec { name, .. }) = closed.first() else {
+        return Ok(());
+    };
+    let tasks = cx.tasks(&Filters::default().with("service", name)).await?;
+    let has_crashed = tasks
+        .iter()
+        .any(|task| task.status.state == TaskState::Failed);
+    let advice = if has_crashed {
+        format!(", and has crashed. See its output with: shoal service logs {name}")
+    } else {
+        format!(
+            " yet. Correct the port, or give a slow service a health check. To see its open ports: \
+             shoal project -p {stack} check"
+        )
+    };
+    Err(CliError::message(format!(
+        "{name} is deployed, but does not listen behind its published port{advice}"
+    )))
 }
 
 fn targets(spec: &ServiceSpec) -> impl Iterator<Item = u16> {

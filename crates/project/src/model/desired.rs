@@ -35,6 +35,8 @@ pub struct Desired {
     pub mounted: MountedVersions,
     /// The paths of `mounted` for which each service restarts.
     pub edited: Edited,
+    /// The hazards of the host paths that services start to mount.
+    pub absent_files: Vec<super::hazard::Hazard>,
 }
 
 /// A service whose secrets and configs have not been resolved to IDs yet.

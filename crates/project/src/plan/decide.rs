@@ -189,6 +189,12 @@ pub(crate) fn decide(prepared: &Prepared, options: &Options, safety: &Safety) ->
         Err(lookup) => return Ok(Decision::LookUp(lookup)),
     }
 
+    for absent in &desired.absent_files {
+        let is_deployed = desired.specs().any(|spec| spec.name == absent.service);
+        if is_deployed && hazards.iter().all(|other| other.id != absent.id) {
+            hazards.push(absent.clone());
+        }
+    }
     if !prepared.is_unattended {
         hazards.extend(digests::unpulled(&desired, &prepared.unpulled));
         hazards.extend(

@@ -57,6 +57,7 @@ pub(crate) async fn locate_host_paths(
     }
     loaded.report.check()?;
 
+    deployment.desired.absent_files = outcome.hazards;
     deployment.cx.notes(&outcome.warnings);
     loaded.report.plan_notes.extend(outcome.notes);
     loaded.report.plan_notes.extend(outcome.warnings);

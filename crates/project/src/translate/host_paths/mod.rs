@@ -12,7 +12,12 @@ use shoal_api_types::wire::{
 };
 use shoal_types::{project_files::HOST_PATHS_LABEL, spec::Constraint};
 
-use crate::model::{desired::Desired, existing::Existing, spec::mounts};
+use crate::model::{
+    desired::Desired,
+    existing::Existing,
+    hazard::{Hazard, Kind},
+    spec::mounts,
+};
 
 /// The added constraints of one service, by path.
 type Added = BTreeMap<String, Vec<String>>;
@@ -21,6 +26,8 @@ type Added = BTreeMap<String, Vec<String>>;
 pub(crate) struct Outcome {
     pub notes: Vec<String>,
     pub warnings: Vec<String>,
+    /// The new mounts that may miss their files.
+    pub hazards: Vec<Hazard>,
     /// Pairs of a service's name and the reason why it cannot be deployed.
     pub problems: Vec<(String, String)>,
 }
@@ -175,11 +182,13 @@ impl<'a> Case<'a> {
         let elsewhere: Vec<_> = nodes.filter(|node| node.has_files == Some(true)).collect();
         let (silent, is_new) = (self.candidates(None), self.old_mount().is_none());
 
+        let hazard = |text: String| Hazard::new(Kind::Detach, path, service, &text);
+
         if !silent.is_empty() {
-            outcome.warnings.extend(is_new.then(|| format!(
-                "WARNING: failed to look for {path} on {}, so {service} may start with an empty directory. If the files are there, add the constraint node.hostname==NODE",
+            outcome.hazards.extend(is_new.then(|| hazard(format!(
+                "{service} may start with an empty {path}, because {} did not answer. If the files are there, add the constraint node.hostname==NODE",
                 names(&silent)
-            )));
+            ))));
         } else if elsewhere.is_empty() {
             outcome.notes.extend(
                 is_new.then(|| format!("Host path {path} has no files for {service} on any node")),
@@ -187,6 +196,11 @@ impl<'a> Case<'a> {
         } else if is_new && self.is_pinned() && !self.is_named {
             outcome.problems.push((service.clone(), format!(
                 "{path} has files on {}, but a host path that the stack has written to keeps the service on another node. Copy the files there, or add the constraint node.hostname==NODE",
+                names(&elsewhere)
+            )));
+        } else if is_new && !self.is_named {
+            outcome.hazards.push(hazard(format!(
+                "{service} would not see the files in {path} on {}, because constraints keep it on other nodes",
                 names(&elsewhere)
             )));
         } else {

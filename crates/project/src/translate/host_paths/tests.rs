@@ -58,7 +58,7 @@ fn placement(spec: &ServiceSpec) -> String {
 
 #[test]
 fn a_new_service_runs_only_where_the_files_are() {
-    for (answers, expected, creates, warnings) in [
+    for (answers, expected, creates, hazards) in [
         ("-F-", "==b", false, 0),
         ("?F-", "==b", false, 0),
         ("XF-", "==b", false, 0),
@@ -72,7 +72,7 @@ fn a_new_service_runs_only_where_the_files_are() {
         let (spec, outcome) = deploy(&[], None, &verdict(answers));
         assert_eq!(placement(&spec), expected, "{answers}");
         assert_eq!(is_created(&mounts(&spec)[0]), creates, "{answers}");
-        assert_eq!(outcome.warnings.len(), warnings, "{answers}");
+        assert_eq!(outcome.hazards.len(), hazards, "{answers}");
         assert_eq!(
             deploy(&[], Some(&spec), &verdict(answers)).0,
             spec,

@@ -48,9 +48,9 @@ pub struct SourceRecord {
     pub preview_of: String,
     /// The files that were deployed as ciphertext.
     pub encrypted: BTreeSet<String>,
-    /// The env files with secrets that a build has read.
+    /// The IDs of the hazards that the files still have. The next deployment does not ask again.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
-    pub copied: BTreeSet<String>,
+    pub accepted: BTreeSet<String>,
     /// For each path that stays a bind mount, the digest of the repository's files there.
     pub binds: BTreeMap<String, String>,
     /// For a manual deployment, the digest of its version of each [`StoredFile`], by its path in the repository.

@@ -145,6 +145,7 @@ fn warn_of_default_file(sources: &Sources, loaded: &mut Loaded) {
             "does not replace env_file: .env, so the services still get the variables and secrets in .env. To replace it, define the environment under {KEY} and pass --env"
         );
         loaded.report.warning("WARNING", "--env-file", &message, 0);
+        loaded.report.unreplaced_env_file = Some(default);
     }
 }
 

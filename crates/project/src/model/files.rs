@@ -4,6 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use shoal_types::selection::SourceRecord;
 
+use super::hazard::Hazard;
+
 /// The facts about a deployment's files. Paths are relative to the project's directory.
 #[derive(Debug, Default)]
 pub(crate) struct Files {
@@ -22,6 +24,8 @@ pub(crate) struct Files {
     pub overridden: Vec<(String, String)>,
     /// The variables that the files use without a default, although they are not set.
     pub unset: BTreeSet<String>,
+    /// The hazards that last as long as the files stay as they are.
+    pub lasting: Vec<Hazard>,
     /// For a preview, the stack that its environment takes the data from.
     pub data_stack: Option<String>,
     /// The plan decides whether a deployed project starts to follow its repository.

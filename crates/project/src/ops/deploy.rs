@@ -195,11 +195,9 @@ async fn from_files(
                 .map(|path| (relative(path, &source.directory), GIT_CRYPT)),
         );
         files.record.encrypted = files.tools.keys().cloned().collect();
-        let copied = prepared.doubts.copied.iter();
-        files
-            .record
-            .copied
-            .extend(copied.map(|path| relative(path, &source.directory)));
+        files.lasting = crate::plan::lasting::find(&prepared, files, &source.directory);
+        let ids = files.lasting.iter().map(|hazard| hazard.id.clone());
+        files.record.accepted.extend(ids);
         files.record.mounted = mounted::record(&prepared.desired, &prepared.survey.history);
         if prepared.survey.history.follows_git && cx.caller.job().is_none() {
             let stored = cx

@@ -10,6 +10,7 @@ pub(crate) mod digests;
 pub mod evidence;
 pub mod hazards;
 pub mod images;
+pub(crate) mod lasting;
 pub mod migrated;
 pub(crate) mod mounted;
 pub(crate) mod origin;

@@ -41,14 +41,8 @@ impl Files {
                 hazards.push(hazard);
             }
         }
-        let is_known = |path: &String| live.iter().any(|live| live.copied.contains(path));
-        for path in self.record.copied.iter().filter(|path| !is_known(path)) {
-            let text = format!(
-                "a build copies {path}, so anyone who gets the image may read its secrets. Add \
-                 {path} to .dockerignore"
-            );
-            hazards.push(Hazard::new(Kind::Secret, path, "", &text));
-        }
+        let is_new = |own: &&Hazard| live.iter().all(|live| !live.accepted.contains(&own.id));
+        hazards.extend(self.lasting.iter().filter(is_new).cloned());
         for path in &self.stale {
             let text = format!(
                 "the stored {path} differs from the one that was deployed manually. To keep that one, run in its checkout: shoal project follow --store {path} --yes"

@@ -21,6 +21,8 @@ pub(crate) struct Doubts {
     pub locked: Vec<PathBuf>,
     /// The env files with secrets that a Dockerfile takes without naming them, as `COPY . .` does.
     pub copied: BTreeSet<PathBuf>,
+    /// Services read the secrets in `.env`, although `--env-file` names another file.
+    pub has_unreplaced_secrets: bool,
     /// The project's env files that have secrets.
     env_files: Vec<PathBuf>,
     is_checkout: bool,
@@ -33,8 +35,11 @@ impl Doubts {
         let files = loaded.report.env_files.iter().filter(|_| !is_checkout);
         let files =
             files.filter(|path| input_files::read_file(path).is_ok_and(|own| has_secret(&own)));
+        let env_files: Vec<_> = files.filter_map(|path| path.canonicalize().ok()).collect();
+        let unreplaced = loaded.report.unreplaced_env_file.as_ref();
         Self {
-            env_files: files.filter_map(|path| path.canonicalize().ok()).collect(),
+            has_unreplaced_secrets: unreplaced.is_some_and(|path| env_files.contains(path)),
+            env_files,
             is_checkout,
             ..Self::default()
         }

@@ -57,7 +57,7 @@ pub(crate) fn read(
         Digest::of(directory.as_os_str().as_encoded_bytes()).hex()
     );
     if is_partial {
-        files.record.copied.clone_from(&live.copied);
+        files.record.accepted.clone_from(&live.accepted);
         let kept = &mut files.record.selection;
         kept.profiles
             .retain(|name| !live.selection.profiles.contains(name));

@@ -69,8 +69,21 @@ fn no_command_discards_a_database_outside_volumes_until_that_is_accepted() {
         refused(&try_project(host, line), accept);
     }
     await_status(host, "database_unmounted:");
+    for line in [
+        "service update -d --force shop_web",
+        "service update -d --env-add A=1 shop_web",
+        "service scale -d shop_web=0",
+        "service rm shop_web",
+        &format!(
+            "node update --availability drain {}",
+            shoal(host, "node ls -q")
+        ),
+    ] {
+        refused(&try_shoal(host, line), "detach:shop_web:/www/shop.sqlite");
+    }
     // These leave the task alone.
     run(host, "project restart db");
+    shoal(host, "service update -d --label-add team=shop shop_web");
     run(host, "project exec web cat /www/shop.sqlite");
 
     deploy(host, &[OTHER_KEY], &format!("--yes {accept}")).success("deploy");
@@ -78,6 +91,20 @@ fn no_command_discards_a_database_outside_volumes_until_that_is_accepted() {
     run(host, "project check");
     await_status(host, "");
     run(host, "project restart web");
+    shoal(host, "service update -d --force shop_web");
+}
+
+#[test]
+fn a_removal_discards_a_database_outside_volumes_once_that_is_accepted() {
+    let host = &shop();
+    write_in_web(host, "echo row >/www/shop.sqlite");
+    refused(&try_project(host, "check"), "outside all volumes");
+
+    run(
+        host,
+        "project rm --yes --accept detach:shop_web:/www/shop.sqlite",
+    );
+    assert_eq!(shoal(host, "service ls -q"), "");
 }
 
 #[test]
@@ -128,7 +155,41 @@ fn secrets_are_neither_left_empty_nor_copied_into_an_image_unasked() {
     write(".dockerignore", "");
     try_deploy("--accept secret:.env").success("deploy");
     write("main.py", "");
-    try_deploy("--plan").success("deploy");
+    try_deploy("--plan --yes").success("deploy");
+
+    // That plan has built the new file into the tag, which a restart must not deploy.
+    let image = || {
+        shoal(
+            host,
+            "service inspect -f {{.Spec.TaskTemplate.ContainerSpec.Image}} app_web",
+        )
+    };
+    let deployed = image();
+    let forced = try_shoal(host, "service update -d --force app_web");
+    contains_all(&forced.stderr, &["keeps its deployed build"]);
+    assert_eq!(image(), deployed);
+}
+
+#[test]
+fn an_emptied_secret_and_the_secrets_of_another_environment_need_consent_once() {
+    let host = &with_images(Host::local());
+    let write = |name: &str, text: &str| fs::write(host.path(name), text).unwrap();
+    let edits = [
+        ("name: shop", "name: shop\nsecrets: {key: {file: key.txt}}"),
+        ("depends_on: [db]", "secrets: [key]\n    env_file: .env"),
+    ];
+    write(".env", "DB_PASSWORD=production");
+    write("staging.env", "DB_PASSWORD=staging");
+    write("key.txt", "first");
+
+    let staging = format!("--yes --env-file {}", host.path("staging.env"));
+    refused(&deploy(host, &edits, &staging), "--accept secret:env_file");
+    deploy(host, &edits, "--yes").success("deploy");
+
+    write("key.txt", "");
+    refused(&deploy(host, &edits, "--yes"), "--accept secret:shop_key");
+    deploy(host, &edits, "--yes --accept secret:shop_key").success("deploy");
+    deploy(host, &edits, "--yes").success("deploy");
 }
 
 #[test]

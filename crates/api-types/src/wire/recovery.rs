@@ -38,6 +38,8 @@ object! {
         /// The volumes that have not got their data yet.
         volumes: Vec<RecoveredVolume> = "Volumes";
         warnings: Vec<String> = "Warnings";
+        /// The protections of the lost swarm that the new one lacks, each with the command that adds it.
+        missing_protections: Vec<String> = "MissingProtections" omitempty;
     }
 
     RecoveredVolume {

@@ -130,9 +130,12 @@ async fn recover(api: Client, args: &RecoverArgs, attempt: &Attempt) -> Result {
         print_plan(&plan, args.drill)?;
     }
     let timeout = Duration::from_secs(args.timeout.into());
-    let problems = wait::until_settled(&api, &plan, args.drill, timeout)
+    let mut problems = wait::until_settled(&api, &plan, args.drill, timeout)
         .await
         .map_err(unfinished)?;
+    if !args.drill {
+        problems.extend_from_slice(&plan.missing_protections);
+    }
 
     report_routes(&api, args.drill).await?;
     if !problems.is_empty() {
@@ -203,6 +206,7 @@ fn describe(plan: &RecoveryPlan, now: Timestamp) -> Vec<String> {
     lines.extend(
         plan.warnings
             .iter()
+            .chain(&plan.missing_protections)
             .map(|warning| format!("WARNING: {warning}")),
     );
     lines

@@ -66,6 +66,7 @@ pub struct RecoveryPlan {
     pub nodes: BTreeMap<String, NodeId>,
     pub volumes: Vec<RecoveredVolume>,
     pub warnings: Vec<String>,
+    pub missing_protections: Vec<String>,
 }
 
 impl RecoveryRequest {
@@ -201,6 +202,7 @@ impl Run<'_> {
                 nodes: BTreeMap::new(),
                 volumes: Vec::new(),
                 warnings: Vec::new(),
+                missing_protections: Vec::new(),
             });
         }
 
@@ -425,6 +427,7 @@ impl Run<'_> {
             services: started.map(|old| old.id).collect(),
             nodes: nodes.collect(),
             warnings,
+            missing_protections: warnings::missing_protections(lost, &draft.state),
             volumes,
         };
         Ok((plan, draft.into_changes()))

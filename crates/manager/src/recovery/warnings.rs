@@ -23,6 +23,20 @@ use crate::{
     volumes::{directories, sets, sources::origin},
 };
 
+/// Describes the protections of the lost swarm that the new one lacks. A recovery cannot turn them
+/// on, because one needs a person to store a key, and the other needs WireGuard.
+pub(super) fn missing_protections(lost: &State, state: &State) -> Vec<String> {
+    let mut missing = Vec::new();
+    let is_locked = |state: &State| state.cluster().is_some_and(|own| own.unlock_key.is_some());
+    if is_locked(lost) && !is_locked(state) {
+        missing.push("the new swarm is not locked. To lock it: shoal swarm update --autolock");
+    }
+    if lost.encrypts_traffic() && !state.encrypts_traffic() {
+        missing.push("the new swarm does not encrypt the traffic between nodes. With WireGuard on each: shoal swarm update --encrypt");
+    }
+    missing.into_iter().map(str::to_owned).collect()
+}
+
 /// `state` includes the imported objects.
 pub(super) fn list(
     lost: &State,
@@ -31,12 +45,6 @@ pub(super) fn list(
     usage: &ClusterUsage,
 ) -> Vec<String> {
     let mut warnings = Vec::new();
-    let is_locked = |state: &State| state.cluster().is_some_and(|own| own.unlock_key.is_some());
-    if is_locked(lost) && !is_locked(state) {
-        warnings.push(
-            "the new swarm is not locked. To lock it: shoal swarm update --autolock".to_owned(),
-        );
-    }
     if lost.list::<kind::Token>().next().is_some() {
         warnings.push(
             "access tokens that were removed after this backup work again: see shoal token ls"
@@ -46,12 +54,6 @@ pub(super) fn list(
     if lost.team().is_some_and(|team| !team.members.is_empty()) {
         warnings.push(
             "colleagues who were removed after this backup can sign in again: see shoal team ls"
-                .to_owned(),
-        );
-    }
-    if lost.encrypts_traffic() && !state.encrypts_traffic() {
-        warnings.push(
-            "unlike the lost swarm, the new one does not encrypt the traffic between nodes"
                 .to_owned(),
         );
     }

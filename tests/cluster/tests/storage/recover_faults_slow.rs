@@ -110,7 +110,6 @@ fn a_recovery_finishes_after_an_interruption_in_each_phase() {
         .replace("  data:\n", "  data: {x-protect: true}\n")
         .replace("x-protect: true", "x-protect: {failover: auto}");
     let site = Site::deploy(3, SERVERS, &project);
-    site.sh("shoal swarm update --autolock");
     site.wait_for_failover();
     site.back_up();
     site.wipe();
@@ -130,8 +129,7 @@ fn a_recovery_finishes_after_an_interruption_in_each_phase() {
     }
     // A frozen node may be marked as down, which fails its restore until the next run.
     client.wait().unwrap();
-    // Later rounds may recover a backup of this swarm, which has no lock.
-    contains_all(&site.finish_recovery(), &["is not locked"]);
+    site.finish_recovery();
 
     for kills_daemon in [true, false] {
         site.wipe();

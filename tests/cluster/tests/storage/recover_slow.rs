@@ -138,6 +138,20 @@ fn rehearsing_a_cluster_recovery_does_not_change_the_backups() {
 
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
+fn the_recovery_of_a_locked_cluster_is_incomplete_until_it_is_locked_again() {
+    let site = Site::new();
+    site.sh("shoal swarm update --autolock; shoal backup run");
+    site.servers.server(0).wipe();
+
+    let recover = "shoal recover -y rec root@node2";
+    refused(&site.servers.try_sh(recover), "is not locked");
+    site.sh("shoal swarm update --autolock");
+    site.sh(recover);
+    assert_eq!(site.sh("shoal exec app_web cat /data/log"), "seed\n");
+}
+
+#[test]
+#[ignore = "slow tier: tests/run.sh --full"]
 fn a_restored_cluster_can_be_backed_up_again() {
     let site = Site::new();
     let append = |text: &str| {

@@ -101,5 +101,6 @@ fn show(state: &State, plan: RecoveryPlan) -> wire::RecoveryPlan {
             .collect(),
         volumes: volumes.collect(),
         warnings: plan.warnings,
+        missing_protections: plan.missing_protections,
     }
 }

@@ -128,3 +128,20 @@ fn nested_btrfs_subvolumes_are_recovered_when_a_restore_is_undone() {
     shoal(host, &format!("volume restore data --from {kept}"));
     assert_eq!(read(host, "data/_data/nested/file"), "rows");
 }
+
+#[test]
+fn a_snapshot_that_a_user_has_taken_keeps_its_server() {
+    let cluster = Cluster::formed(1, 1);
+    let host = cluster.host(0);
+    shoal(host, "node update --availability pause node2");
+    create_logger(&cluster);
+    shoal(host, "node update --availability active node2");
+    shoal(host, "volume snapshot create data one");
+
+    let plan = try_shoal(host, "node retire --plan node1");
+    assert!(
+        plan.stdout
+            .contains("the snapshot one of volume data cannot move"),
+        "{plan:?}"
+    );
+}

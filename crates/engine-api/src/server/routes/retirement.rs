@@ -18,10 +18,11 @@ use shoal_types::{
     format::FeatureLevel,
     host_path,
     object::{Node, NodeState},
+    wire::SnapshotKind,
 };
 use tokio::time::{Instant, sleep, timeout};
 
-use super::feature_gate;
+use super::{feature_gate, volume_snapshots::storage};
 use crate::{
     server::{
         backend::Backend,
@@ -238,7 +239,37 @@ async fn inspect(
             losses.push(format!("image {name} is on no other node and came from no registry, but a service or its rollback needs it. Copy it to the other nodes with \"shoal save\" and \"shoal load\""));
         }
     }
+    losses.extend(lasting_snapshots(backend, state, node).await?);
     Ok((Some(inventory(usage)), losses))
+}
+
+/// Describes the snapshots on `node` that only a user may delete. They do not move with a volume.
+async fn lasting_snapshots(
+    backend: &Backend,
+    state: &State,
+    node: &Node,
+) -> ApiResult<Vec<String>> {
+    let (control, mut losses) = (storage(backend)?, Vec::new());
+    let copies = node.description.extensions.volumes.keys();
+    let protected = state
+        .volumes()
+        .filter(|own| own.extensions.protect.is_some());
+    let protected: Vec<_> = protected.map(|own| &own.name).collect();
+
+    for volume in copies.filter(|name| protected.contains(name)) {
+        for (holder, snapshot) in control.volume_snapshots(volume).await?.found {
+            let name = snapshot.name;
+            if holder == node.id
+                && matches!(
+                    SnapshotKind::of(&name),
+                    SnapshotKind::Manual | SnapshotKind::Diverged
+                )
+            {
+                losses.push(format!("the snapshot {name} of volume {volume} cannot move. Keep its data with \"shoal volume restore {volume} --from {name} --as NAME\", and run: shoal volume snapshot rm {volume} {name}"));
+            }
+        }
+    }
+    Ok(losses)
 }
 
 /// Returns whether `node` has built or loaded the image `name`, and no other node has it.

@@ -129,7 +129,12 @@ fn status(subject: &Subject<'_>, is_active: bool, now: Timestamp) -> BackupStatu
         }
         None => Some(past(subject.changed_at, now)),
     };
-    let is_late = record.failure.is_some() || expected.is_none_or(|at| now > at.after(GRACE));
+    // A restore on another node removes the cause of the failures that precede it.
+    let has_failed = record
+        .failure
+        .as_ref()
+        .is_some_and(|failure| last.is_some() || failure.at >= subject.changed_at);
+    let is_late = has_failed || expected.is_none_or(|at| now > at.after(GRACE));
     let health = match (last, is_late) {
         _ if !is_active || subject.times == BackupTimes::Off => BackupHealth::Off,
         (None, false) => BackupHealth::Pending,

@@ -200,6 +200,17 @@ fn default_protection_does_not_shorten_the_retention() {
 }
 
 #[test]
+fn the_failures_before_a_new_home_do_not_make_its_first_backup_late() {
+    let mut world = World::new(None, "7 daily");
+    world.pass(16, Some((Work::Resume, FailureKind::Unreachable)));
+    world.now = world.now.after(Duration::from_secs(1));
+
+    let now = world.now;
+    world.edit_volume(|volume| volume.body.since = now);
+    assert_eq!(world.status().health, BackupHealth::Pending);
+}
+
+#[test]
 fn failed_backups_are_retried_and_remove_nothing() {
     let mut world = World::new(None, "7 daily");
     let failing = Some((Work::Resume, FailureKind::Unreachable));

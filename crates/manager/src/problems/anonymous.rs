@@ -64,7 +64,7 @@ fn check_task(findings: &mut Findings<'_>, service: &Service, task: &Task) -> Op
         if *name < current && !copy.is_empty && !was_moved {
             let advice = format!(
                 "To save it, run shoal volume export. To delete it, run on that node: \
-                 shoal rm $(shoal ps -aq --filter volume={name}); shoal volume rm {name}"
+                 shoal ps -aq --filter volume={name} | xargs -r shoal rm; shoal volume rm {name}"
             );
             report(name, node, &advice);
         }

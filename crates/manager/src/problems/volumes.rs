@@ -352,7 +352,7 @@ fn check_left_behind(
 
     let message = format!(
         "{user} uses the volume on {home}, and {others}.{advice} To delete a copy for good, run on its node: \
-         shoal rm $(shoal ps -aq --filter volume={word}); shoal volume rm {word}"
+         shoal ps -aq --filter volume={word} | xargs -r shoal rm; shoal volume rm {word}"
     );
     let finding = findings.add(kind, name, &message, LIST_VOLUMES.to_owned());
     finding.affects(service);

@@ -505,7 +505,7 @@ fn a_volume_is_listed_while_a_task_waits_for_it_or_has_left_it_behind() {
         "volume_left_behind/data: web uses the volume on node-1, and another copy is on node-2. If web lacks data, \
          \"shoal volume home data NODE\" switches to a copy, which may be outdated. \
          \"shoal volume merge data\" combines uploads, but not databases. To delete a copy for good, run on its \
-         node: shoal rm $(shoal ps -aq --filter volume=data); shoal volume rm data $ shoal volume ls --cluster"
+         node: shoal ps -aq --filter volume=data | xargs -r shoal rm; shoal volume rm data $ shoal volume ls --cluster"
     );
 
     let description = Box::new(testing::node(2).description);

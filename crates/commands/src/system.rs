@@ -94,6 +94,11 @@ pub(crate) async fn events(session: &Session, args: &EventsArgs) -> Result {
             output::line(inspect::fill_with(&template, &event, event_fields(&event))?)?;
         }
     } else {
+        if args.filter.is_empty() {
+            let advice = "The swarm's own events are complete on a manager.";
+            let what = "the container, image and volume events";
+            crate::one_node::note(&session.api, what, advice).await;
+        }
         while let Some(mut event) = events.try_next().await? {
             // The lines that Docker also has stay as they are.
             if event.kind == "task" || !args.after.is_empty() {

@@ -59,6 +59,10 @@ pub(super) async fn ls(session: &Session, args: &ImagesArgs) -> Result {
         filters.add("reference", reference);
     }
     let images = session.api.images(&filters).flag("all", args.all).await?;
+    if !args.list.quiet && args.list.format.is_empty() {
+        let advice = "Each node has its own images.";
+        crate::one_node::note(&session.api, "the images", advice).await;
+    }
     let format = session.list_format(&args.list, "imagesFormat");
     let digests = args.digests || format.contains("{{.Digest}}");
     let now = Timestamp::now();

@@ -212,6 +212,7 @@ reboots() {
     power_cycle vps $VPS
     within 300 "the manager returns" both_answer $VPS
     ok "a large response" large $VPS
+    ok "decline backups" shoal backup off
     within 300 "no problem remains" shoal status
 }
 

@@ -229,9 +229,10 @@ fn postgres_mariadb_and_redis_keep_their_rows_through_each_edit() {
     }
     shop.deploy(&[("-a:/", "-b:/"), ("-1", "-4")], "--safe --carry-data");
 
-    shop.try_deploy(&[("-b:", "-empty:")], "--yes")
-        .1
-        .success("--yes");
+    let emptied = [("-b:", "-empty:")];
+    let flags = cluster_tests::line::suggested_flags(&shop.try_deploy(&emptied, "--yes").1);
+    let accepted = shop.try_deploy(&emptied, &format!("--yes {flags}"));
+    accepted.1.success("--accept");
     shop.deploy(&[], "--yes --rollback");
 
     let upgrade = ("redis:7", "redis:8");

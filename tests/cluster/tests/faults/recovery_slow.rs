@@ -79,6 +79,7 @@ fn a_clean_reboot_does_not_move_tasks_with_anonymous_volumes() {
     let file = cluster.host(0).path("compose.yaml");
     fs::write(&file, PROJECT).unwrap();
     load_busybox(cluster.host(0));
+    shoal(cluster.host(0), "backup off");
     shoal(cluster.host(0), &format!("deploy --yes -f {file}"));
     let name = cluster.wait_running(0, "shop_db", 1).remove(0).node;
     let home = (1..3)

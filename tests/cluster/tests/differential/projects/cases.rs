@@ -10,9 +10,9 @@ pub(super) const PHASES: [&str; 3] = ["deployed", "changed", "crashed"];
 /// The start of every Compose file.
 const PRELUDE: &str = include_str!("../../../differential/projects/prelude.yaml");
 
-const DIRECTIVES: [&str; 11] = [
+const DIRECTIVES: [&str; 12] = [
     "first", "second", "both", "crash", "in", "node", "outside", "sample", "plan", "differs",
-    "shoal",
+    "shoal", "accept",
 ];
 
 /// The observations of one phase, by probe.

@@ -77,7 +77,14 @@ impl<'a> Run<'a> {
             Some(_) => ["up", "--detach", "--build", "--remove-orphans"],
             None => ["deploy", "--yes", "--no-check", "--prune"],
         };
-        let output = self.run(self.target.client().args(arguments), version);
+        let mut output = self.run(self.target.client().args(arguments), version);
+        if self.project.has("accept") && self.target.dockerd.is_none() && version == "2" {
+            let refusal = String::from_utf8_lossy(&output.stderr).into_owned();
+            let (_, flags) = refusal.split_once(", add: ").expect("a hazard");
+            let mut again = self.target.client();
+            again.args(arguments).args(flags.split_whitespace());
+            output = self.run(&mut again, version);
+        }
         self.succeeded = output.status.success();
         self.output += &String::from_utf8_lossy(&[output.stdout, output.stderr].concat());
     }

@@ -1,7 +1,7 @@
 //! Later builds open the data of every release, accept its commands, and replace it in a running cluster.
 //!
-//! `testdata/released` holds a small data root of each release, as `kill -9` left it. That of
-//! 0.5.0 continues the one of 0.4.0.
+//! `testdata/released` holds a small data root of each release, as `kill -9` left it. From 0.5.0
+//! on, each continues the one before it.
 
 pub(crate) mod with_releases;
 
@@ -114,7 +114,20 @@ fn the_daemon_can_use_data_roots_written_by_earlier_releases() {
         if version >= "0.5.0" {
             renamed_volume_and_history_are_intact(&host);
         }
+        if version >= "0.6.0" {
+            stopped_project_starts_with_its_data(&host);
+        }
     }
+}
+
+fn stopped_project_starts_with_its_data(host: &Host) {
+    let replicas = "service ls --filter name=paused_db --format {{.Replicas}}";
+    assert_eq!(shoal(host, replicas), "0/0\n");
+    shoal(host, "project -p paused start");
+
+    let pid = host.wait_running("paused_db", 1)[0];
+    let row = fs::read_to_string(format!("/proc/{pid}/root/rows/f"));
+    assert_eq!(row.unwrap(), "row\n");
 }
 
 /// The project's second deployment renamed the volume `old` with `--carry-data`.

@@ -23,6 +23,8 @@ pub enum TaskCause {
     /// The program was killed, because it does not react to its stop signal. That is common for a
     /// container's first process, and a longer grace period would not help.
     IgnoredStopSignal,
+    /// The task runs without some shipped files, because its service had changed them too.
+    KeptFiles,
 }
 
 impl TaskCause {
@@ -33,6 +35,7 @@ impl TaskCause {
             TaskStatus::SLOW_EXIT => Some(Self::SlowExit),
             TaskStatus::KILLED_WHILE_STOPPING => Some(Self::KilledWhileStopping),
             TaskStatus::IGNORED_STOP_SIGNAL => Some(Self::IgnoredStopSignal),
+            TaskStatus::KEPT_FILES => Some(Self::KeptFiles),
             _ if text.ends_with(TaskStatus::OUT_OF_MEMORY) => Some(Self::OutOfMemory),
             _ if text.starts_with(TaskStatus::EXITED) => Some(Self::Exited),
             _ if text.contains(TaskStatus::MOVING_TO) => Some(Self::DataMoving),
@@ -55,6 +58,8 @@ impl TaskStatus {
     pub const KILLED_WHILE_STOPPING: &str = "killed after its grace period";
     /// The message for [`TaskCause::IgnoredStopSignal`].
     pub const IGNORED_STOP_SIGNAL: &str = "killed: it ignores its stop signal";
+    /// The message for [`TaskCause::KeptFiles`].
+    pub const KEPT_FILES: &str = "started with its own version of conflicting files";
     /// The end of the error for [`TaskCause::OutOfMemory`].
     pub const OUT_OF_MEMORY: &str = ": out of memory";
     /// The message for [`TaskCause::OutOfMemory`] if the task had not reached a limit of its own.

@@ -84,20 +84,22 @@ impl ProjectMount {
         Ok(found.map_err(failed("read", &volumes.mountpoint(&self.volume.name)))?)
     }
 
-    /// Creates, fills or updates the volume, and makes it usable for the container. Blocks.
-    pub fn prepare(&self, volumes: &Arc<Volumes>) -> Result<Volume, VolumeError> {
+    /// Creates, fills or updates the volume, and makes it usable for the container. Also returns
+    /// whether a conflict has kept out a new file, although the path's rule does not say so. Blocks.
+    pub fn prepare(&self, volumes: &Arc<Volumes>) -> Result<(Volume, bool), VolumeError> {
         let archive = self.archive.as_ref().filter(|_| self.part().is_none());
         let write = archive.map(|archive| |into: &Path| self.fill(archive, into, ""));
         let volume = volumes.seed(&self.volume, self.container, write)?;
 
+        let mut has_conflicts = false;
         if !volume.has_file_system() {
             let prepared = volumes.exclusively(&volume.name, || {
-                self.update(volumes)?;
+                has_conflicts = self.update(volumes)?;
                 self.adapt(&volume.mountpoint)
             });
             prepared.map_err(failed("prepare", &volume.mountpoint))?;
         }
-        Ok(volume)
+        Ok((volume, has_conflicts))
     }
 
     /// Repairs the owners in the volume of a container that is already running. Blocks.
@@ -151,9 +153,9 @@ impl ProjectMount {
         Ok(shipped)
     }
 
-    fn update(&self, volumes: &Arc<Volumes>) -> io::Result<()> {
+    fn update(&self, volumes: &Arc<Volumes>) -> io::Result<bool> {
         let (Some(archive), Some((version, update))) = (&self.archive, self.version()) else {
-            return Ok(());
+            return Ok(false);
         };
         let scratch = volumes.scratch().map_err(io::Error::other)?;
         let (name, staging) = (&self.volume.name, scratch.path());
@@ -168,12 +170,13 @@ impl ProjectMount {
 
             let top = reopen(&root.find(b"")?, OFlags::DIRECTORY)?;
             fs::renameat(fs::CWD, &filled, &top, part)?;
-            return Ok(fs::fsync(top)?);
+            fs::fsync(top)?;
+            return Ok(false);
         }
 
         let mut shipped = self.shipped(volumes)?;
         if shipped.is_at(&version) {
-            return Ok(());
+            return Ok(false);
         }
         self.extract(archive, staging)?;
         let incoming = shipped.compare(staging, update)?;
@@ -189,7 +192,8 @@ impl ProjectMount {
 
         let inner = self.inner.iter().filter(|_| self.part().is_some());
         let mount_points: Vec<_> = inner.map(|(path, _)| path.as_os_str().as_bytes()).collect();
-        shipped.apply(&incoming, &version, &mount_points)
+        shipped.apply(&incoming, &version, &mount_points)?;
+        Ok(!conflicts.is_empty() && !update.accepts_conflicts())
     }
 
     /// Writes the first content to the directory `files` below `home`, and its manifest to `home`.

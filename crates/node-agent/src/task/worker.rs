@@ -171,6 +171,8 @@ pub(crate) struct Worker {
     assignments: watch::Receiver<Option<Arc<Assignments>>>,
     /// A previous agent saw the task healthy or ready.
     ran_before: bool,
+    /// A conflict has kept a shipped file out of the task's volume.
+    has_conflicts: std::sync::atomic::AtomicBool,
 }
 
 /// The steps that the driver leaves to the worker.
@@ -289,6 +291,9 @@ impl Workload for Worker {
                         Overdue::Busy => TaskStatus::KILLED_WHILE_STOPPING,
                         Overdue::IgnoresSignal => TaskStatus::IGNORED_STOP_SIGNAL,
                     };
+                }
+                if transition.state == TaskState::Running && *self.has_conflicts.get_mut() {
+                    transition.message = TaskStatus::KEPT_FILES;
                 }
                 self.enter(transition, phase).await;
                 return Ok(Flow::Unchanged);
@@ -449,6 +454,7 @@ impl Worker {
             owner: None,
             restarts: Restarts::default(),
             ran_before,
+            has_conflicts: false.into(),
         }
     }
 

@@ -19,6 +19,7 @@ pub(crate) mod git;
 pub mod groups;
 pub mod hazards;
 pub mod isolation;
+mod kept_files;
 pub(crate) mod kills;
 pub mod lease;
 mod manifest;

@@ -156,16 +156,26 @@ impl Transaction<'_> {
             let earlier = report.tasks.take();
             let kills = (!earlier.is_empty())
                 .then(|| Box::pin(kills::report(cx, self.stack, self.planned, &earlier)));
-            tokio::join!(
+            let (committed, has_all_files, ..) = tokio::join!(
                 self.commit(lease, &report),
+                Box::pin(super::kept_files::check(
+                    cx, self.stack, self.plan, &earlier
+                )),
                 beside_record,
                 OptionFuture::from(kills)
-            )
-            .0?;
+            );
+            committed?;
 
             // An automatic update has succeeded if it is live. An earlier loss stays a problem.
             let vouches = cx.caller.job().is_none();
-            checker.conclude(&report.lost.take(), vouches).await
+            checker.conclude(&report.lost.take(), vouches).await?;
+            match has_all_files {
+                Err(error) if !vouches || self.on_loss == OnLoss::Keep => {
+                    cx.note(format!("WARNING: {error}"));
+                    Ok(())
+                }
+                result => result,
+            }
         };
         tokio::select! {
             result = Box::pin(finish) => result,

@@ -128,6 +128,27 @@ fn the_old_tasks_last_write_to_a_replaced_file_is_kept() {
 }
 
 #[test]
+fn a_conflict_with_a_stopped_service_is_not_a_success() {
+    let cluster = Cluster::formed(1, 1);
+    let host = cluster.host(0);
+    load_busybox(host);
+    let text = COMPOSE.replace(", ./data:/data, ./data/new:/new, /own", "");
+    write(host, "compose.yaml", &text, 0o644);
+    write(host, "conf/version", "1", 0o644);
+    shoal(host, &deploy_line(host));
+    inside(host, "shop_web", "printf b >>/etc/web/version");
+    shoal(host, "project -p shop stop");
+
+    write(host, "conf/version", "2", 0o644);
+    let error = try_shoal(host, &deploy_line(host)).refusal("deploy");
+    contains_all(
+        &error,
+        &["shop_web runs, but without some of the deployed files"],
+    );
+    assert_eq!(inside(host, "shop_web", "cat /etc/web/version"), "1b");
+}
+
+#[test]
 fn a_failed_or_conflicting_update_leaves_the_running_task_its_files() {
     let cluster = Cluster::formed(1, 1);
     let host = cluster.host(0);

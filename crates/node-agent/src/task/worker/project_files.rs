@@ -1,6 +1,10 @@
 //! Provides the [project files](shoal_types::project_files) that a task mounts.
 
-use std::{path::PathBuf, sync::Arc, time::Duration};
+use std::{
+    path::PathBuf,
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
 
 use shoal_engine::{
     ProjectMount,
@@ -69,7 +73,10 @@ impl Worker {
             );
             let prepared = spawn_blocking(move || request.prepare(&volumes)).await;
             let prepared = prepared.map_err(StepError::transient)?;
-            if prepared.map_err(StepError::transient)?.is_new {
+            let (prepared, has_conflicts) = prepared.map_err(StepError::transient)?;
+            self.has_conflicts
+                .fetch_or(has_conflicts, Ordering::Relaxed);
+            if prepared.is_new {
                 self.container
                     .events
                     .emit(EventKind::VolumeCreated { volume });

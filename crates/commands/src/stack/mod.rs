@@ -268,6 +268,19 @@ async fn rm(session: &Session, args: &RemoveArgs) -> Result {
         return Box::pin(rm_with_data(session, args)).await;
     }
 
+    // The leader would refuse only that service, after the others were removed.
+    for stack in &args.stacks {
+        let cx = session.engine().for_stack(stack);
+        // The removal explains a missing stack or swarm as Docker does.
+        let databases = Box::pin(remove::databases(&cx, stack))
+            .await
+            .unwrap_or_default();
+        if !databases.is_empty() && !shoal_project::run::expiry::is_fork(&cx, stack).await {
+            args.consent.settle(&databases)?;
+            remove::give_up(&cx, stack, &databases).await?;
+        }
+    }
+
     let mut empty = Vec::new();
     let result = Box::pin(remove::objects::run(
         &session.engine(),

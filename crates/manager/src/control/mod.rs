@@ -9,6 +9,7 @@ mod balance;
 mod claims;
 mod clock;
 mod cluster;
+mod databases;
 mod dry_run;
 mod error;
 mod failover;

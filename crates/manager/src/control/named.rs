@@ -59,6 +59,18 @@ impl Control {
         }
         router_listener::validate_removal(&self.local_state(), &object)?;
         super::team::validate_removal(&self.local_state(), &object)?;
+        // `docker stack rm` goes on after a refused service, and the guard needs the history.
+        if let (AnyNamed::Deployment(_), Some(stack)) =
+            (&object, shoal_types::spec::stack_of(object.labels()))
+        {
+            let state = self.local_state();
+            let services = state.services_in_stack(stack).map(AsRef::as_ref);
+            let ended: Vec<_> = services
+                .filter(|own| crate::projects::checks::unmounted::is_ended(&state, own, |_| true))
+                .collect();
+            self.keep_databases(&state, ended).await?;
+        }
+
         let change = Change::remove_named(kind, object.id());
         self.send(vec![change]).await.map_err(|error| match error {
             // This message is the same as Docker's.

@@ -48,7 +48,8 @@ impl Control {
         }
 
         if spec.availability == Availability::Drain && node.spec.availability != spec.availability {
-            self.keep_databases(unmounted::obstacles_on(&state, id).next())?;
+            self.keep_databases(&state, unmounted::ended_on(&state, id))
+                .await?;
         }
 
         crate::recovery::drop_overridden(&node.spec, &mut spec);
@@ -67,6 +68,11 @@ impl Control {
         action: &Action,
         is_forced: bool,
     ) -> Result<(), ControlError> {
+        // Even a forced retirement ends the tasks, so it could not leave such a database behind.
+        if node.spec.availability != Availability::Drain {
+            self.keep_databases(state, unmounted::ended_on(state, node.id))
+                .await?;
+        }
         if let (Action::Release, Some(manager)) = (action, &node.manager) {
             self.check_demotion(manager.raft).await?;
         }

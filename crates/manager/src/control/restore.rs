@@ -63,6 +63,8 @@ impl Control {
         check(&state, request)?;
         if let Some(volume) = state.volume(name) {
             lifecycle::check(&state, volume, Action::Restore, clock::now())?;
+            let ended = crate::projects::checks::unmounted::ended_with(&state, volume, false);
+            self.keep_databases(&state, ended).await?;
         }
         let node = volumes::restore_node(&state, name, request.node)?.id;
 

@@ -5,7 +5,7 @@ use shoal_raft_store::{Applied, Change, Rejection, State};
 use shoal_transport::clock;
 use shoal_types::{
     ServiceId, Version,
-    object::{Kind, RunStep, UpdateState, UpdateStatus},
+    object::{RunStep, UpdateState, UpdateStatus},
     spec::{ServiceSpec, stack_of},
 };
 
@@ -48,7 +48,8 @@ impl Control {
         }
         inherit_mark(stored, &mut spec);
         validate::service(&state, Some(id), &spec)?;
-        self.keep_databases(unmounted::update_obstacle(&state, service, &spec))?;
+        let ended = unmounted::ended_by_update(&state, service, &spec);
+        self.keep_databases(&state, ended).await?;
         let spec = Box::new(spec);
         self.propose(Change::UpdateServiceSpec { id, version, spec })
             .await
@@ -74,7 +75,8 @@ impl Control {
         let state = self.basis().await?;
         let service = state.existing_service(id)?;
         if let Some(previous) = &service.previous {
-            self.keep_databases(unmounted::update_obstacle(&state, service, &previous.spec))?;
+            let ended = unmounted::ended_by_update(&state, service, &previous.spec);
+            self.keep_databases(&state, ended).await?;
         }
 
         let update = UpdateStatus {
@@ -108,9 +110,9 @@ impl Control {
 
     pub async fn remove_service(&self, id: ServiceId) -> Result<Applied, ControlError> {
         let state = self.store.state();
-        if let Some(service) = state.service(&id) {
-            self.keep_databases(unmounted::obstacle(&state, service, |_| true))?;
-        }
+        let service = state.service(&id).map(AsRef::as_ref);
+        let ended = service.filter(|own| unmounted::is_ended(&state, own, |_| true));
+        self.keep_databases(&state, ended).await?;
 
         crate::backups::commit(&self.store, &|state| {
             let stack = state
@@ -137,17 +139,6 @@ impl Control {
             let _ = self.propose(Change::RemoveService { id }).await;
         }
         Ok(applied)
-    }
-
-    /// Fails with an obstacle from [`unmounted`], unless a plan has already shown it as a hazard.
-    pub(super) fn keep_databases(&self, obstacle: Option<String>) -> Result<(), ControlError> {
-        match obstacle.filter(|_| self.lease.is_none()) {
-            Some(message) => Err(ControlError::InUse {
-                kind: Kind::Service,
-                message,
-            }),
-            None => Ok(()),
-        }
     }
 }
 

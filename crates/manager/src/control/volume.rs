@@ -5,6 +5,7 @@ use shoal_transport::clock;
 use shoal_types::{Id, NodeId, object::Kind};
 
 use super::{error::ControlError, handle::Control};
+use crate::projects::checks::unmounted;
 use crate::volumes::{
     self, VolumeError,
     merge::{Merge, plan_merge, select_after},
@@ -25,6 +26,10 @@ impl Control {
     pub async fn move_volume(&self, name: &str, to: NodeId) -> Result<Applied, ControlError> {
         let (state, id) = (self.basis().await?, Id::from_random(rand::random()));
         let changes = volumes::move_volume(&state, name, to, id, clock::now())?;
+        if let Some(volume) = state.volume(name).filter(|own| own.body.home != Some(to)) {
+            let ended = unmounted::ended_with(&state, volume, true);
+            self.keep_databases(&state, ended).await?;
+        }
         self.change_volume(&state, changes).await
     }
 

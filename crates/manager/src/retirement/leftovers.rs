@@ -40,9 +40,6 @@ pub fn unpinned_images(state: &State) -> BTreeSet<&str> {
 impl Planner<'_> {
     pub(super) fn find_leftovers(&mut self) {
         self.find_host_paths();
-        for obstacle in crate::projects::checks::unmounted::obstacles_on(self.state, self.node.id) {
-            self.lose(obstacle);
-        }
 
         if let Some(inventory) = self.inventory {
             if !inventory.tags.is_empty() {

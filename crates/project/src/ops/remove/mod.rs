@@ -23,6 +23,12 @@ pub struct Removal {
     pub discarded: Vec<Hazard>,
 }
 
+/// Finds the databases outside volumes that the removal of the stack `name` would discard.
+pub async fn databases(cx: &Context, name: &str) -> Result<Vec<Hazard>> {
+    let seen = usage(cx, name).await?;
+    Ok(seen.iter().flat_map(discarded::databases).collect())
+}
+
 /// Tells the leader that a user has accepted [`Removal::discarded`]. It refuses the removal otherwise.
 pub async fn give_up(cx: &Context, name: &str, discarded: &[Hazard]) -> Result {
     if !discarded.is_empty() {

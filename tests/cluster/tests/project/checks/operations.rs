@@ -83,6 +83,21 @@ fn a_volume_moves_back_if_its_page_fails_on_the_new_node() {
     await_facts(host);
     shoal(host, "node update --availability active node2");
 
+    host.shoal(&[
+        "exec",
+        "shop_web.1",
+        "sh",
+        "-c",
+        "echo row >/www/shop.sqlite",
+    ]);
+    for line in [
+        "volume move shop_uploads node2",
+        "node retire --yes --force node1",
+    ] {
+        refused(&try_shoal(host, line), "would lose the database");
+    }
+    run(host, "project exec web rm /www/shop.sqlite");
+
     let moved = try_shoal(host, "volume move --yes shop_uploads node2");
     refused(&moved, LOST_PAGE);
     refused(&moved, "is back on node1 with all writes");

@@ -4,6 +4,7 @@ use shoal_api_types::{
     client::Filters,
     wire::{DeploymentCheck, Service, ServiceSpec},
 };
+use shoal_types::image::digest_of;
 
 use super::{context::Context, pin, retry::concurrently};
 use crate::{
@@ -12,7 +13,7 @@ use crate::{
         desired::Desired,
         existing::Existing,
         options::Options,
-        order,
+        order, reference,
         spec::{IMAGE, has_stopped, is_compose},
     },
 };
@@ -104,7 +105,9 @@ impl<'a> Submitter<'a> {
         let is_same = old
             .labels
             .get(IMAGE)
-            .is_some_and(|image| image == spec.image());
+            .is_some_and(|image| image == spec.image())
+            // `service update --image` leaves the label as it was.
+            && (!is_compose(spec) || runs(old, spec.image()));
         let is_stale =
             is_same && !spec.image().contains('@') && pin::is_rebuilt(self.cx, old.image()).await;
         // The last lookup may have lacked a login, and the tasks then wait for their next attempt.
@@ -235,4 +238,13 @@ impl<'a> Submitter<'a> {
             .iter()
             .any(|container| container.image_id != image.id)
     }
+}
+
+/// Returns whether `spec` has the image `name`, at any digest if the name has none.
+fn runs(spec: &ServiceSpec, name: &str) -> bool {
+    if digest_of(name).is_some() {
+        return digest_of(spec.image()) == digest_of(name);
+    }
+    let tag = |image| Some(reference::parse(image).ok()?.with_default_tag().tag_key());
+    tag(spec.image().split('@').next().unwrap_or_default()) == tag(name)
 }

@@ -80,6 +80,10 @@ pub(super) async fn run(session: &Session, args: &RestoreArgs) -> Result {
             None => String::new(),
         },
     };
+    let earlier = api
+        .swarm_volume(args.target.as_ref().unwrap_or(&args.volume))
+        .await;
+    let earlier_home = earlier.ok().and_then(|volume| volume.home);
     let plan = api
         .restore_volume(&args.volume, &request, args.preview.plan)
         .await?;
@@ -94,6 +98,13 @@ pub(super) async fn run(session: &Session, args: &RestoreArgs) -> Result {
     }
 
     wait(api, &plan, args.quiet).await?;
+    match earlier_home.filter(|home| home.id != plan.node.id) {
+        _ if args.quiet => {}
+        // The snapshot would only have an outdated copy from an earlier move.
+        Some(home) => output::line(format!("Any later writes are only on {}", home.hostname))?,
+        None => name_replaced_data(api, &plan).await?,
+    }
+
     let (cx, consent) = (session.engine(), args.safety.consent());
     let checked = Box::pin(check_restore(&cx, &plan, &consent, args.quiet)).await;
     checked.map_err(|error| error.wrap(format!("{} was restored, but ", plan.volume), ""))
@@ -191,15 +202,17 @@ async fn wait(api: &Client, plan: &RestorePlan, quiet: bool) -> Result {
     }).await?;
     board.show(name, "restored", None)?;
     board.finish();
+    Ok(())
+}
 
+async fn name_replaced_data(api: &Client, plan: &RestorePlan) -> Result {
     // The restore has succeeded even if this request fails.
-    let listed = api.volume_snapshots(name).await.unwrap_or_default();
+    let listed = api.volume_snapshots(&plan.volume).await.unwrap_or_default();
     let kept = format!("{}{}", SnapshotKind::Restore.prefix(), plan.epoch);
-    if !quiet
-        && listed
-            .snapshots
-            .iter()
-            .any(|snapshot| snapshot.name == kept)
+    if listed
+        .snapshots
+        .iter()
+        .any(|snapshot| snapshot.name == kept)
     {
         output::line(format!("The previous data is in the snapshot {kept}"))?;
     }

@@ -14,6 +14,7 @@ use crate::{
     model::{
         event::Channel,
         hazard::Kind,
+        held::is_held,
         history::History,
         options::OnLoss,
         spec::mounts,
@@ -43,7 +44,8 @@ pub async fn check_restore(
         ));
     }
 
-    let ids: Vec<_> = users.iter().map(|own| own.id.clone()).collect();
+    let started = users.iter().filter(|own| !is_held(&own.spec));
+    let ids: Vec<_> = started.map(|own| own.id.clone()).collect();
     let timeout = Duration::from_secs(DEFAULT_TIMEOUT.into());
     if !ids.is_empty() {
         let mut board = cx.board(Channel::Notes, quiet);

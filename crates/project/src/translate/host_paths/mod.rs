@@ -198,7 +198,7 @@ impl<'a> Case<'a> {
                 "{path} has files on {}, but a host path that the stack has written to keeps the service on another node. Copy the files there, or add the constraint node.hostname==NODE",
                 names(&elsewhere)
             )));
-        } else if is_new && !self.is_named {
+        } else if is_new {
             outcome.hazards.push(hazard(format!(
                 "{service} would not see the files in {path} on {}, because constraints keep it on other nodes",
                 names(&elsewhere)

@@ -14,6 +14,8 @@ pub(crate) struct Files {
     pub tools: BTreeMap<String, &'static str>,
     /// The file of each secret and config, by its name in the cluster.
     pub data: BTreeMap<String, String>,
+    /// The names of those whose file exists, but has at most a line break or spaces.
+    pub empty: BTreeSet<String>,
     /// The names of those whose file the cluster has added to its checkout.
     pub stored: BTreeSet<String>,
     /// The live deployment's Compose files and env files that are missing here.

@@ -36,14 +36,21 @@ pub(crate) fn find(prepared: &Prepared, files: &Files, directory: &Path) -> Vec<
 
     // The command that should have written a new key may have failed.
     let (existing, secrets) = (&prepared.survey.existing, &prepared.desired.secrets);
-    for secret in secrets.iter().filter(|secret| secret.data.is_empty()) {
+    for secret in secrets
+        .iter()
+        .filter(|secret| files.empty.contains(&secret.name))
+    {
         let name = &secret.name;
         if let Some(path) = files.data.get(name)
             && existing.data(DataKind::Secret, name).is_some()
             && prepared.survey.history.fork.is_none()
         {
-            let text =
-                format!("{path} is empty, so the secret {name} would keep its earlier value");
+            let outcome = if secret.data.is_empty() {
+                "keep its earlier value"
+            } else {
+                "be blank"
+            };
+            let text = format!("{path} is empty, so the secret {name} would {outcome}");
             add(name, text);
         }
     }

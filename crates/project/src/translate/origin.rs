@@ -96,6 +96,11 @@ pub(crate) fn read(
     let (data, paths) = (data_files(loaded), mounted_paths(loaded, survey));
     for (name, path) in &data {
         files.data.insert(name.clone(), relative(path, &directory));
+        let is_small = path
+            .metadata()
+            .is_ok_and(|own| own.is_file() && own.len() < 8);
+        let is_empty = is_small && std::fs::read(path).is_ok_and(|own| own.trim_ascii().is_empty());
+        files.empty.extend(is_empty.then(|| name.clone()));
         files.stored.extend(
             job.is_some_and(|job| job.stored.contains(path))
                 .then(|| name.clone()),

@@ -55,6 +55,9 @@ fn no_command_discards_a_database_outside_volumes_until_that_is_accepted() {
     let create = "echo row >/www/shop.sqlite";
     write_in_web(host, create);
 
+    // No check has seen the database yet.
+    refused(&try_shoal(host, "service rm shop_web"), "/www/shop.sqlite");
+    refused(&try_shoal(host, "stack rm shop"), accept);
     refused(&deploy(host, &[OTHER_KEY], "--yes"), accept);
     for line in [
         "restart",
@@ -73,7 +76,8 @@ fn no_command_discards_a_database_outside_volumes_until_that_is_accepted() {
         "service update -d --force shop_web",
         "service update -d --env-add A=1 shop_web",
         "service scale -d shop_web=0",
-        "service rm shop_web",
+        "config rm shop_deployment-1",
+        "volume restore shop_uploads --from latest",
         &format!(
             "node update --availability drain {}",
             shoal(host, "node ls -q")
@@ -168,6 +172,13 @@ fn secrets_are_neither_left_empty_nor_copied_into_an_image_unasked() {
     let forced = try_shoal(host, "service update -d --force app_web");
     contains_all(&forced.stderr, &["keeps its deployed build"]);
     assert_eq!(image(), deployed);
+
+    // A deployment returns to the project's own build.
+    try_deploy("").success("deploy");
+    let deployed = image();
+    shoal(host, "service update -d --image busybox:1 app_web");
+    try_deploy("").success("deploy");
+    assert_eq!(image(), deployed);
 }
 
 #[test]
@@ -186,6 +197,8 @@ fn an_emptied_secret_and_the_secrets_of_another_environment_need_consent_once() 
     refused(&deploy(host, &edits, &staging), "--accept secret:env_file");
     deploy(host, &edits, "--yes").success("deploy");
 
+    write("key.txt", "\n");
+    refused(&deploy(host, &edits, "--yes"), "--accept secret:shop_key");
     write("key.txt", "");
     refused(&deploy(host, &edits, "--yes"), "--accept secret:shop_key");
     deploy(host, &edits, "--yes --accept secret:shop_key").success("deploy");

@@ -53,7 +53,8 @@ fn a_hazard_blocks_only_its_service_and_a_rollback_stays() {
     );
     wait_output(host, "status", "shop_db has hazards");
 
-    shoal(host, "deploy -q -p shop --rollback --yes");
+    // Without a route, the service may be a database that the newer image has converted.
+    cluster_tests::line::accepting(host, "deploy -q -p shop --rollback --yes");
     wait_output(host, OUTDATED, "(rolled back)");
     let third = publish(&registry, "app", "3");
     wait_output(host, OUTDATED, "(paused)");

@@ -86,6 +86,7 @@ fn logs_of_two_nodes_survive_restarts_and_reboots() {
 fn a_chatty_task_neither_fills_the_disk_nor_evicts_others() {
     let host = Host::new().unwrap().with_disk(300).unwrap();
     let host = host.with_args(&["--log-retention-size", "1m"]).into_local();
+    shoal(&host, "swarm update --log-limit 0");
     load_busybox(&host);
     service(&host, "shop_quiet", "", "echo quiet; sleep 999");
     wait_logged(&host, "quiet");

@@ -52,8 +52,13 @@ fn the_printed_command_keeps_data_variables_and_tasks() {
         printed.replace(" -f prod.yaml", "")
     );
     let is_refused = || {
-        let refusal = servers.try_sh(partial).refusal(partial);
-        for remedy in ["--accept detach:api_cache", "--unset MODE"] {
+        for (flags, remedy) in [
+            ("", "--unset MODE"),
+            ("--unset MODE", "--accept detach:api_cache"),
+        ] {
+            let refusal = servers
+                .try_sh(&format!("{partial} {flags}"))
+                .refusal(partial);
             assert!(refusal.contains(remedy), "{refusal}");
         }
     };

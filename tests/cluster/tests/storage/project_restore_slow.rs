@@ -4,7 +4,7 @@ use std::fs;
 
 use cluster_tests::{
     Cluster,
-    line::{create, refused},
+    line::{accepting, create, refused},
     wait_for,
 };
 use serde_json::{Value, json};
@@ -124,14 +124,8 @@ fn a_cancelled_restore_restarts_the_project_as_it_was() {
 }
 
 #[test]
-fn an_undo_reports_detached_data_again() {
+fn a_restore_and_its_undo_switch_between_a_volume_and_its_replacement() {
     let shop = Shop::new(Cluster::formed(1, 0), "", "x-restore-points: all\n");
-    let wait_status = |is_reported: bool| {
-        let status = || shop.attempt("status").stdout;
-        wait_for("the status", status, |text| {
-            text.contains("detach:app_rows") == is_reported
-        });
-    };
     shop.order("one");
     let path = shop.cluster.host(0).path("app/compose.yaml");
     fs::write(
@@ -141,11 +135,12 @@ fn an_undo_reports_detached_data_again() {
             .replace("rows:", "renamed:"),
     )
     .unwrap();
-    shop.release(1);
-    wait_status(true);
+    let file = format!("deploy --yes -f {path}");
+    accepting(shop.cluster.host(0), &file);
+    shop.order("two");
 
     shop.restore("--yes");
-    wait_status(false);
+    assert_eq!(shop.exec("db", "cat /data/last"), "one\n");
     shop.restore("--yes --undo");
-    wait_status(true);
+    assert_eq!(shop.exec("db", "cat /data/last"), "two\n");
 }

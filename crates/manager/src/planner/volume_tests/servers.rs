@@ -173,10 +173,8 @@ fn the_single_replica_of_a_project_on_a_file_server_waits_for_its_lost_node() {
         (|app| app.task.container.mounts[0].read_only = true, 1),
         (
             |app| {
-                drop(
-                    app.labels
-                        .insert(ServiceSpec::WRITERS_LABEL.into(), "many".into()),
-                )
+                let key = ServiceSpec::WRITERS_LABEL.to_owned();
+                app.labels.insert(key, "many".to_owned());
             },
             1,
         ),

@@ -62,8 +62,11 @@ services:
     )
     .success("prepare");
     git.push("Start");
-    git.shell(host, "shoal deploy --safe -f compose.yaml -f prod.yaml")
-        .success("deploy");
+    git.shell(
+        host,
+        "shoal deploy --safe --no-check -f compose.yaml -f prod.yaml",
+    )
+    .success("deploy");
 }
 
 #[test]

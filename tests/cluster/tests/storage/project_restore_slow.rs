@@ -140,7 +140,7 @@ fn a_restore_and_its_undo_switch_between_a_volume_and_its_replacement() {
     shop.order("two");
 
     shop.restore("--yes");
-    assert_eq!(shop.exec("db", "cat /data/last"), "one\n");
+    assert_eq!(shop.exec("db", "cat /data/last"), "one");
     shop.restore("--yes --undo");
-    assert_eq!(shop.exec("db", "cat /data/last"), "two\n");
+    assert_eq!(shop.exec("db", "cat /data/last"), "two");
 }

@@ -2,7 +2,7 @@
 
 use cluster_tests::{
     Cluster,
-    line::{contains_all, refused, shoal, try_shoal},
+    line::{contains_all, load_busybox, refused, shoal, try_shoal},
     wait_for,
 };
 
@@ -73,6 +73,59 @@ fn a_volume_can_be_manually_failed_over_to_a_replica_after_node_loss() {
     shoal(cluster.host(0), "volume failover --force -y data");
     journal.wait("a write on the first home", |entry| entry.host == 1);
     journal.assert_one_writer();
+}
+
+#[test]
+fn a_failover_names_the_anonymous_data_that_its_task_waits_for() {
+    let mut cluster = Cluster::formed(1, 1);
+    let manager = Cluster::hostname(0);
+    (0..2).for_each(|host| load_busybox(cluster.host(host)));
+    let file = cluster.host(0).path("compose.yaml");
+    let project = "
+name: shop
+services:
+  web:
+    image: busybox:1
+    command: sh -c 'echo secret >/config/key; exec sleep 1d'
+    stop_signal: SIGKILL
+    restart: always
+    volumes: ['data:/data', /config]
+    deploy: {update_config: {monitor: 200ms}}
+volumes: {data: {x-protect: {every: 1s}}}
+";
+    std::fs::write(&file, project).unwrap();
+    let run = |cluster: &Cluster, line: &str| shoal(cluster.host(0), line);
+    run(
+        &cluster,
+        &format!("node update --availability pause {manager}"),
+    );
+    run(&cluster, &format!("deploy --yes --no-check -f {file}"));
+    run(
+        &cluster,
+        &format!("node update --availability active {manager}"),
+    );
+    let forecast = || {
+        try_shoal(
+            cluster.host(0),
+            "volume failover --force --dry-run shop_data",
+        )
+    };
+    wait_for("the replica", forecast, |plan| {
+        plan.stdout.contains("The volume shop_web.anonymous-")
+    });
+
+    cluster.host_mut(1).cut_power();
+    let tasks = || run(&cluster, "service ps --no-trunc shop_web");
+    wait_for("the waiting task", tasks, |tasks| tasks.contains("is down"));
+    let plan = run(&cluster, "volume failover -y shop_data");
+    let mut words = plan.split(' ');
+    let anonymous = words.find(|word| word.contains(".anonymous-")).unwrap();
+    wait_for("the wait for the anonymous volume", tasks, |tasks| {
+        tasks.contains(&format!("shoal volume release {anonymous}"))
+    });
+
+    run(&cluster, &format!("volume release {anonymous}"));
+    cluster.wait_running(0, "shop_web", 1);
 }
 
 #[test]

@@ -210,3 +210,25 @@ fn a_drain_moves_the_volume_of_a_stopped_service() {
         assert_eq!(volumes(&world), names);
     }
 }
+
+#[test]
+fn a_single_replica_waits_for_its_anonymous_data_after_its_named_volume_was_given_up() {
+    for is_removed in [false, true] {
+        let mut world = World::current();
+        let names = create(&mut world, 1, VolumePolicy::Follow, &["data"]);
+        let home = world.running("app")[0];
+        world.set_state(home, NodeState::Down);
+        if is_removed {
+            let id = crate::testing::node_id(home);
+            world.commit(vec![shoal_raft_store::Change::RemoveNode { id }]);
+        }
+
+        world.commit(crate::volumes::release_volume(&world.state, "data").unwrap());
+        world.wait(600);
+        assert!(world.reason("app").contains(&names[0]), "{is_removed}");
+
+        world.commit(crate::volumes::release_volume(&world.state, &names[0]).unwrap());
+        world.settle();
+        assert_eq!(world.running("app").len(), 1);
+    }
+}

@@ -8,7 +8,7 @@ use std::{collections::BTreeSet, ops::Bound};
 use rand::Rng;
 use shoal_raft_store::{Change, State};
 use shoal_types::{
-    NodeId, TaskState, Timestamp,
+    NodeId, Slot, TaskState, Timestamp,
     object::{Node, NodeState, Service, Task, TaskSlot, Volume, VolumeClaim, VolumeCopy},
     spec::{VolumePolicy, stack_of},
 };
@@ -67,6 +67,24 @@ pub(crate) fn are_exclusive(state: &State, service: &Service) -> bool {
 pub(crate) fn are_kept(state: &State, service: &Service) -> bool {
     !service.spec.mode.is_job()
         && (service.spec.extensions.compose || are_inherited(state, service))
+}
+
+/// Returns whether the anonymous volumes of `service` may have its only data. Those of several
+/// replicas are caches.
+fn is_essential(state: &State, service: &Service) -> bool {
+    service.replicas() == Some(1) && state.volume_policy(&service.spec) != VolumePolicy::Any
+}
+
+/// Returns the anonymous volume for which the task of `service` waits if `node` is lost.
+pub(crate) fn awaited_on<'a>(
+    state: &'a State,
+    service: &Service,
+    node: NodeId,
+) -> Option<&'a String> {
+    let prefix = mounts::next_task(service, Slot(1)).anonymous_prefix();
+    let newest = copies(state, &prefix).max_by_key(|(name, _, copy)| (*name, copy.epoch));
+    let (name, holder, copy) = newest?;
+    (is_essential(state, service) && holder.id == node && !copy.is_empty).then_some(name)
 }
 
 fn has_task_volumes(node: &Node, service: &Service) -> bool {
@@ -174,9 +192,7 @@ impl<'a> Inheritance<'a> {
             return Ok(None);
         }
         if home.status.state == NodeState::Down {
-            let may_wait = self.is_essential()
-                && !self.has_lost_named_data(home)
-                && !copy.is_some_and(|copy| copy.is_empty);
+            let may_wait = self.is_essential() && !copy.is_some_and(|copy| copy.is_empty);
             let reason = may_wait.then(|| outage::wait(state, name, home.id, "is down"));
             return reason.map_or(Ok(None), Err);
         }
@@ -192,7 +208,6 @@ impl<'a> Inheritance<'a> {
     }
 
     /// Returns the slot's newest generation and its home, if the task waits for that removed node.
-    /// If the task has a named volume, that one decides instead.
     fn on_removed_node(&self) -> Option<(&'a Volume, NodeId)> {
         let state = self.state;
         let volume: &Volume = state
@@ -200,9 +215,8 @@ impl<'a> Inheritance<'a> {
             .last()?;
         let home = removed_home(state, volume)?;
 
-        let is_needed = self.is_essential()
-            && self.newest().is_none_or(|(name, _)| *name <= volume.name)
-            && mounts::names(self.task).all(|name| state.volume(&name).is_none());
+        let is_needed =
+            self.is_essential() && self.newest().is_none_or(|(name, _)| *name <= volume.name);
         is_needed.then_some((volume, home))
     }
 
@@ -259,27 +273,12 @@ impl<'a> Inheritance<'a> {
         Handover::Wait { reason, step }
     }
 
-    /// Returns whether a named volume of the task is on the lost `node`, or was released or restored
-    /// since. That volume then decides whether the task waits.
-    fn has_lost_named_data(&self, node: &Node) -> bool {
-        let mut volumes = mounts::names(self.task).filter_map(|name| self.state.volume(&name));
-        volumes.any(|volume| {
-            let body = &volume.body;
-            body.home == Some(node.id)
-                || (body.epoch == body.first_epoch && body.since >= node.status.since)
-        })
-    }
-
-    fn policy(&self) -> VolumePolicy {
-        self.state.volume_policy(&self.service.spec)
-    }
-
     fn can_move(&self) -> bool {
-        self.policy() != VolumePolicy::Any
+        self.state.volume_policy(&self.service.spec) != VolumePolicy::Any
     }
 
     /// Returns whether the volume may have the service's only data.
     fn is_essential(&self) -> bool {
-        self.service.replicas() == Some(1) && self.can_move()
+        is_essential(self.state, self.service)
     }
 }

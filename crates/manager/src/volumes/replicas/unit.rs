@@ -26,6 +26,7 @@ use crate::{
         mounts,
         moves::arrivals::image_fetch,
         nodes::{copy_on, is_ready, manager_count},
+        placement::anonymous::awaited_on,
         sets::{self, host_paths::writes_host_path, members::ServiceGroup},
         users::users,
     },
@@ -135,7 +136,10 @@ impl Unit {
             })
             .collect();
         let path = services.and_then(ServiceGroup::written_path);
-        let others = others.iter().map(|other| format!("volume {}", other.name));
+        let users_here = group.users.iter();
+        let anonymous = users_here.filter_map(|user| awaited_on(state, user.service, home));
+        let others = others.iter().map(|other| &other.name).chain(anonymous);
+        let others = others.map(|name| format!("volume {name}"));
 
         // A job that is bound to the home, such as a backup, must not prevent all replicas.
         let mut followers: Vec<_> = group.users.iter().collect();

@@ -36,7 +36,9 @@ fn the_discovery_socket_exposes_no_sensitive_data() {
     );
     shoal(
         &host,
-        &format!("{CREATE} {MOUNT} --name proxy --label role=edge --env KEY=hunter2 shoal/hello"),
+        &format!(
+            "{CREATE} {MOUNT} --name proxy --label role=edge --label caddy.basic_auth.bob=Hash1 --env KEY=hunter2 shoal/hello"
+        ),
     );
     let pid = host.wait_running("proxy", 1)[0];
     for is_restarted in [false, true] {
@@ -72,7 +74,7 @@ fn the_discovery_socket_exposes_no_sensitive_data() {
                 "{path}: {response}"
             );
         }
-        contains_all(&request("GET", "/services"), &[r#""role":"edge""#]);
+        contains_all(&request("GET", "/services"), &[r#""role":"edge""#, "Hash1"]);
         for (method, path) in [
             ("GET", "/swarm"),
             ("GET", "/containers/proxy.1/archive?path=/"),

@@ -14,6 +14,8 @@ const PROJECT: &str = "
 x-labels: &labels
   note: hunter2
   tier: public
+  caddy.tls.dns: cloudflare hunter2
+  traefik.http.middlewares.unused.headers.customrequestheaders.Authorization: hunter2
   traefik.http.routers.web.rule: Host(`shop.test`)
 services:
   web: &web

@@ -38,7 +38,8 @@ pub(crate) fn visible<'a>(caller: &Caller, all: &'a wire::Map) -> Cow<'a, wire::
 
 pub(crate) fn labels(caller: &Caller, all: &mut wire::Map) {
     if !caller.sees_secrets() {
-        labels::hide(caller.grant().role, all);
+        // Only the discover socket has a restricted caller without a token.
+        labels::hide(caller.token_name().is_none(), all);
     }
 }
 

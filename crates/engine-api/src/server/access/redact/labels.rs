@@ -4,7 +4,7 @@
 //! owner has made it public, or it is too plain to be one.
 
 use shoal_api_types::convert::options::PUBLIC_LABELS;
-use shoal_types::{object::AccessRole, unattended::SOURCES_LABEL, variable::USES_LABEL};
+use shoal_types::{unattended::SOURCES_LABEL, variable::USES_LABEL};
 
 use super::HIDDEN;
 use crate::wire::Map;
@@ -21,7 +21,9 @@ const CREDENTIALS: [&str; 10] = [
 ];
 const MAX_WORD: usize = 16;
 
-pub(super) fn hide(role: AccessRole, labels: &mut Map) {
+/// A proxy reads its configuration from labels, including credentials. `is_proxy` is set only for
+/// the discover socket, which an administrator grants to one service at a time.
+pub(super) fn hide(is_proxy: bool, labels: &mut Map) {
     labels.remove(USES_LABEL);
     labels.remove(SOURCES_LABEL);
 
@@ -29,19 +31,19 @@ pub(super) fn hide(role: AccessRole, labels: &mut Map) {
     let public = public.split(',').map(str::trim);
     let public: Vec<&str> = public.filter(|prefix| !prefix.is_empty()).collect();
     for (key, value) in labels {
-        if !is_shown(role, &public, key, value) {
+        if !is_shown(is_proxy, &public, key, value) {
             HIDDEN.clone_into(value);
         }
     }
 }
 
-fn is_shown(role: AccessRole, public: &[&str], key: &str, value: &str) -> bool {
+fn is_shown(is_proxy: bool, public: &[&str], key: &str, value: &str) -> bool {
     // Traefik ignores the case of keys.
     let lowercase = key.to_ascii_lowercase();
     let is_in = |prefixes: &[&str]| prefixes.iter().any(|own| lowercase.starts_with(own));
     if is_in(&OWN)
         || public.iter().any(|prefix| key.starts_with(prefix))
-        || (role == AccessRole::Discover && is_in(&PROXIES))
+        || (is_proxy && is_in(&PROXIES))
         || matches!(value, "" | "true" | "false")
     {
         return true;
@@ -57,8 +59,19 @@ fn is_shown(role: AccessRole, public: &[&str], key: &str, value: &str) -> bool {
             .all(|byte| matches!(byte, b'a'..=b'z' | b'-' | b'_'));
     // Caddy's labels are free text, and a login or a query may be part of any URL.
     let is_described =
-        (is_in(&DESCRIPTIVE) || lowercase.starts_with("traefik.")) && !value.contains(['@', '?']);
+        (is_in(&DESCRIPTIVE) || is_public_rule(&lowercase, value)) && !value.contains(['@', '?']);
     is_word || is_described || value.parse::<u16>().is_ok()
+}
+
+/// Returns whether the label is a rule of Traefik's that names only hosts and paths. A header or a
+/// query in a rule is often a shared secret.
+fn is_public_rule(key: &str, value: &str) -> bool {
+    let value = value.to_ascii_lowercase();
+    key.starts_with("traefik.")
+        && key.rsplit('.').next() == Some("rule")
+        && !["header", "query"]
+            .iter()
+            .any(|matcher| value.contains(matcher))
 }
 
 #[cfg(test)]
@@ -67,7 +80,7 @@ mod tests {
 
     #[test]
     fn a_value_is_shown_only_for_a_reason() {
-        for (key, value, to_discover, to_read) in [
+        for (key, value, to_proxy, to_token) in [
             ("com.docker.stack.image", "redis:7", true, true),
             ("traefik.http.routers.a.rule", "Host(`a.test`)", true, true),
             (
@@ -77,6 +90,18 @@ mod tests {
                 false,
             ),
             ("caddy_1.tls.dns", "cloudflare 0123abc", true, false),
+            (
+                "traefik.http.routers.a.rule",
+                "Query(`k`, `S3`)",
+                true,
+                false,
+            ),
+            (
+                "traefik.http.middlewares.a.plugin.jwt.hmac",
+                "S3",
+                true,
+                false,
+            ),
             ("tier", "public", true, true),
             ("app.port", "8080", true, true),
             ("app.auth", "true", true, true),
@@ -93,14 +118,11 @@ mod tests {
             ("job.command", "mysqldump -pswordfish", false, false),
             ("dsn", "redis://:swordfish@cache", false, false),
         ] {
-            for (role, expected) in [
-                (AccessRole::Discover, to_discover),
-                (AccessRole::Read, to_read),
-            ] {
+            for (is_proxy, expected) in [(true, to_proxy), (false, to_token)] {
                 let pairs = [(key, value), (PUBLIC_LABELS, "homepage., ")];
                 let mut labels = Map::from(pairs.map(|(key, value)| (key.into(), value.into())));
-                hide(role, &mut labels);
-                assert_eq!(labels[key] == value, expected, "{key} for {role}");
+                hide(is_proxy, &mut labels);
+                assert_eq!(labels[key] == value, expected, "{key}, {is_proxy}");
             }
         }
     }

@@ -121,6 +121,8 @@ extensions! {
         320 => unlimited_logs: bool, level GUARDS;
         /// A user has turned backups off before they were ever configured.
         340 => declines_backups: bool, level EXTENSIONS;
+        /// For each stack, the existing volumes that its services last mounted as external ones.
+        341 => external_volumes: BTreeMap<String, std::collections::BTreeSet<String>>, level EXTENSIONS;
     }
 
     /// Extension fields of a [`Node`](crate::object::Node).
@@ -345,8 +347,6 @@ extensions! {
         282 => person: Option<Box<crate::object::team::Person>>, level LIFECYCLE;
         /// The logins of a token, oldest first.
         283 => logins: Vec<crate::object::team::Login>, level LIFECYCLE;
-        /// The stacks whose services last mounted this volume as an external one.
-        300 => external_in: std::collections::BTreeSet<String>, level EXTENSIONS;
         /// The stack that wrote to this volume before its rename was undone.
         301 => undone_in: Option<String>, level EXTENSIONS;
         /// The host names under which services wrote this volume, or this stack's host paths. The

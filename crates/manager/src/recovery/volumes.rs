@@ -106,7 +106,6 @@ pub(super) fn add_records(
             .map(|old| old.extensions.writers.clone())
             .unwrap_or_default();
         if let Some(old) = old.map(|old| &old.extensions) {
-            volume.extensions.external_in.clone_from(&old.external_in);
             volume.extensions.undone_in.clone_from(&old.undone_in);
             volume.extensions.hostnames.clone_from(&old.hostnames);
         }

@@ -1,20 +1,19 @@
-//! Records in a volume what protects it from its stack's removal. The specs that show this are
-//! gone once the services have been removed.
+//! Records what protects a volume from its stack's removal. The specs that show this are gone once
+//! the services have been removed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use shoal_raft_store::{Change, State};
 use shoal_types::{
-    object::{Service, Volume},
+    object::{Cluster, Service, Volume},
     spec::{MountKind, stack_of},
 };
 
-use super::needs;
+use super::{needs, placement::anonymous::copies};
 use crate::projects::held;
 
 /// Returns the changes that bring the marks of all volumes up to date.
 pub(crate) fn update(state: &State) -> Vec<Change> {
-    let declarations = declarations(state);
     let undone: BTreeSet<&str> = state
         .services()
         .filter(|service| held::is_undone(state, service))
@@ -23,13 +22,6 @@ pub(crate) fn update(state: &State) -> Vec<Change> {
 
     let change = |volume: &Volume| {
         let mut extensions = volume.extensions.clone();
-        for (stack, is_external) in declarations.get(volume.name.as_str()).into_iter().flatten() {
-            if *is_external {
-                extensions.external_in.insert((*stack).to_owned());
-            } else {
-                extensions.external_in.remove(*stack);
-            }
-        }
         if !undone.is_empty() || extensions.undone_in.is_some() {
             extensions.undone_in = undone_in(state, volume, &undone);
         }
@@ -42,23 +34,56 @@ pub(crate) fn update(state: &State) -> Vec<Change> {
             Change::update_named(volume.meta.version, updated.into())
         })
     };
-    state
-        .volumes()
-        .filter_map(|volume| change(volume))
-        .collect()
+    let volumes = state.volumes().filter_map(|volume| change(volume));
+    volumes.chain(update_external(state)).collect()
 }
 
-/// Returns for each volume the stacks that mount it, and whether they declare it as external.
-fn declarations(state: &State) -> BTreeMap<&str, BTreeMap<&str, bool>> {
-    let mut all = BTreeMap::<&str, BTreeMap<&str, bool>>::new();
+/// The cluster stores these marks, because a volume without a home has no record. NFS volumes and
+/// those of global services are examples.
+fn update_external(state: &State) -> Option<Change> {
+    let stored = state.cluster()?;
+    let mut marks = stored.extensions.external_volumes.clone();
+    for ((stack, name), is_external) in declarations(state) {
+        if is_external {
+            marks
+                .entry(stack.to_owned())
+                .or_default()
+                .insert(name.to_owned());
+        } else if let Some(names) = marks.get_mut(stack) {
+            names.remove(name);
+        }
+    }
+    marks.retain(|_, names| {
+        names.retain(|name| exists(state, name));
+        !names.is_empty()
+    });
+
+    (marks != stored.extensions.external_volumes).then(|| {
+        let mut cluster = Box::new(Cluster::clone(stored));
+        cluster.extensions.external_volumes = marks;
+        let version = stored.meta.version;
+        Change::UpdateCluster { version, cluster }
+    })
+}
+
+/// Returns whether a volume has this name, or may have been created from this template.
+fn exists(state: &State, name: &str) -> bool {
+    match name.split_once("{{") {
+        Some((prefix, _)) => copies(state, prefix).next().is_some(),
+        None => state.volume(name).is_some() || state.volume_copies(name).next().is_some(),
+    }
+}
+
+/// Returns for each stack and each volume that it mounts whether it declares the volume as external.
+fn declarations(state: &State) -> BTreeMap<(&str, &str), bool> {
+    let mut all = BTreeMap::new();
     for spec in state.services().map(|service| &service.spec) {
         let Some(stack) = stack_of(&spec.labels).filter(|_| !spec.is_one_off()) else {
             continue;
         };
         for mount in &spec.task.container.mounts {
             if let MountKind::Volume { name, labels, .. } = &mount.kind {
-                let stacks = all.entry(name).or_default();
-                *stacks.entry(stack).or_default() |= stack_of(labels) != Some(stack);
+                *all.entry((stack, name.as_str())).or_default() |= stack_of(labels) != Some(stack);
             }
         }
     }

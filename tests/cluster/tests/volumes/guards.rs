@@ -71,6 +71,22 @@ fn a_stopped_project_keeps_its_volumes_and_its_host_name() {
 }
 
 #[test]
+fn an_external_volume_without_a_home_outlasts_its_project() {
+    let host = &Host::local();
+    load_busybox(host);
+    let global = COMPOSE.replace("deploy: {", "deploy: {mode: global, ");
+    deploy(host, &global);
+    deploy(
+        host,
+        &global.replace("data: {}", "data: {name: shop_data, external: true}"),
+    );
+
+    shoal(host, "project -p shop rm --yes");
+    shoal(host, "project -p shop rm --volumes --yes");
+    contains_all(&shoal(host, "volume ls -q"), &["shop_data"]);
+}
+
+#[test]
 fn the_writes_before_an_undone_rename_are_deleted_only_with_consent() {
     let host = &shop();
     let rename = |line: &str| {

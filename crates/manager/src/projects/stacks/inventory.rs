@@ -125,11 +125,13 @@ pub(super) fn data(state: &State, stack: &str) -> StackData {
     }
 
     // The services that declared these as external may have been removed.
-    let marked = state.volumes().filter(|volume| {
-        volume.extensions.external_in.contains(stack) && !data.declared.contains(&volume.name)
-    });
-    let marked: Vec<String> = marked.map(|volume| volume.name.clone()).collect();
-    data.external.extend(marked);
+    let marked = state
+        .cluster()
+        .and_then(|cluster| cluster.extensions.external_volumes.get(stack));
+    if let Some(marked) = marked {
+        data.external
+            .extend(marked.difference(&data.declared).cloned());
+    }
 
     for deployment in deployments::records(state, stack) {
         let ids = deployment

@@ -19,8 +19,7 @@ use shoal_engine::on_disk;
 use shoal_fs::Durability;
 use shoal_transport::codec;
 use shoal_types::{
-    ContainerId, TaskId, TaskStatus, format::Format, image::ImageRole, spec::PortConfig,
-    wire::Assignments,
+    ContainerId, TaskId, TaskStatus, image::ImageRole, spec::PortConfig, wire::Assignments,
 };
 use tracing::warn;
 
@@ -95,11 +94,7 @@ impl Saved {
             }
         };
         match codec::decode::<Assignments>(&bytes) {
-            Ok(mut set) => {
-                // This field is not saved. Assume that it is set: tasks can gain an IPv6 address later, but never lose one.
-                set.extensions.all_nodes_proxy_ipv6 = true;
-                Some(Arc::new(set))
-            }
+            Ok(set) => Some(Arc::new(set)),
             Err(error) => {
                 warn!(path = %self.path.display(), %error, "failed to decode the saved assignments");
                 None
@@ -113,19 +108,15 @@ impl Saved {
             secrets: Vec::new(),
             ..set.clone()
         };
-        // Release 0.2.0 cannot read a set with images. Only cluster images prevent a downgrade, so only they are saved.
+        // Only cluster images must be kept before the first session, because no registry has them.
         let images = &mut public.extensions.images;
         images.retain(|_, role| *role != ImageRole::Keep);
-        public.extensions.all_nodes_proxy_ipv6 = false;
         public.extensions.private_images.clear();
 
-        let mut oldest = Format::One;
         if let Some(router) = &mut public.extensions.router {
             router.redact();
-            // No older format has a router.
-            oldest = Format::Six;
         }
-        let bytes = codec::encode_since(oldest, &public)?;
+        let bytes = codec::encode(&public)?;
         shoal_fs::replace(&self.path, &bytes, Durability::Unflushed)
             .map_err(|source| SaveError::Write(self.path.clone(), source))
     }
@@ -319,19 +310,6 @@ mod tests {
         saved.forget().unwrap();
         saved.forget().unwrap();
         assert_eq!(saved.load(), None);
-    }
-
-    #[test]
-    fn an_upgraded_cluster_saves_a_set_that_the_previous_release_reads() {
-        let directory = tempfile::tempdir().unwrap();
-        let saved = Saved::new(directory.path(), directory.path());
-        let mut set = Assignments::default();
-        let released = codec::encode(&set).unwrap();
-        set.extensions.all_nodes_proxy_ipv6 = true;
-        saved.store(&set).unwrap();
-        let bytes = fs::read(directory.path().join("assignments")).unwrap();
-        assert_eq!(bytes, released);
-        assert_eq!(saved.load().as_deref(), Some(&set));
     }
 
     #[test]

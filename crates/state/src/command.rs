@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use shoal_types::{
     ConfigId, Desired, NetworkId, NodeId, ObjectId, SecretId, ServiceId, TaskId, TaskStatus,
     Timestamp, Version,
-    format::{FeatureLevel, variant_since_6, variant_since_data, variant_since_routes},
+    format::FeatureLevel,
     object::{
         AnyNamed, Cluster, Config, ContainerAttachment, Endpoint, Kind, LeaseId, ManagerStatus,
         Network, NetworkAttachment, Node, NodeDescription, NodeStatus, RunStep, Secret, Service,
@@ -180,56 +180,49 @@ pub enum Change {
     },
 
     /// Raises the cluster's feature level, if it is lower. Rejected if a node does not support the level.
-    RaiseFeatureLevel(#[serde(serialize_with = "variant_since_6")] FeatureLevel),
+    RaiseFeatureLevel(FeatureLevel),
     /// Rejected if the id or the name is taken.
-    CreateNamed(#[serde(serialize_with = "variant_since_6")] AnyNamed),
+    CreateNamed(AnyNamed),
     /// Replaces the object with the same id. Rejected if another object has the name.
     UpdateNamed {
         version: Version,
-        #[serde(serialize_with = "variant_since_6")]
         object: AnyNamed,
     },
     /// Rejected while a service refers to the object.
     RemoveNamed {
-        #[serde(serialize_with = "variant_since_6")]
         kind: Kind,
         id: ObjectId,
     },
 
-    Volume(#[serde(serialize_with = "variant_since_data")] VolumeChange),
+    Volume(VolumeChange),
     /// Like `AssignTask`. Rejected unless the node is the home of the volumes, and they are at the claimed epochs.
     AssignTaskWithVolumes {
         id: TaskId,
         node: NodeId,
         generic: Vec<GenericResource>,
-        #[serde(serialize_with = "variant_since_data")]
         volumes: Vec<VolumeClaim>,
     },
 
     /// Starts, skips or ends a run of a scheduled job. A start is rejected unless it has the next number and a time that
     /// has not been handled.
     StepRuns {
-        #[serde(serialize_with = "variant_since_6")]
         id: ServiceId,
         step: RunStep,
     },
 
     /// Replaces the addresses of a node's router. Rejected if an address is taken.
     SetRouterAddresses {
-        #[serde(serialize_with = "variant_since_routes")]
         id: NodeId,
         addresses: BTreeMap<NetworkId, Ipv4Addr>,
     },
     /// Scales an idle service to zero, or back. Rejected if the spec is no longer at `spec_version`.
     SetServiceAsleep {
-        #[serde(serialize_with = "variant_since_routes")]
         id: ServiceId,
         spec_version: Version,
         asleep: bool,
     },
     /// Sets the replicas of an autoscaled service. Rejected if the spec is no longer at `spec_version`.
     ScaleService {
-        #[serde(serialize_with = "shoal_types::format::variant_since_operations")]
         id: ServiceId,
         spec_version: Version,
         replicas: u64,
@@ -238,7 +231,6 @@ pub enum Change {
     /// Accompanies a write of a deployment, and records it in the lease. Rejected unless the lease
     /// is still held.
     UseLease {
-        #[serde(serialize_with = "shoal_types::format::variant_since_projects")]
         id: LeaseId,
         /// The service that the write creates.
         creates: Option<ServiceId>,
@@ -247,20 +239,17 @@ pub enum Change {
     /// Replaces a service's registry credentials, without starting an update or changing its
     /// version. Rejected if the service is no longer at `version`.
     SetRegistryAuth {
-        #[serde(serialize_with = "shoal_types::format::variant_since_hosting")]
         id: ServiceId,
         version: Version,
         auth: String,
     },
 
     /// Sets the state's clock and all later timestamps back to this time.
-    ResetClock(#[serde(serialize_with = "shoal_types::format::variant_since_hosting")] Timestamp),
+    ResetClock(Timestamp),
 
     /// Like `CreateService`, for a service from a backup. It keeps its previous spec, its published
     /// ports and its spec versions, which must be lower than the state's version.
-    ImportService(
-        #[serde(serialize_with = "shoal_types::format::variant_since_storage")] Box<Service>,
-    ),
+    ImportService(Box<Service>),
 }
 
 impl Change {

@@ -48,7 +48,6 @@ pub enum VolumeChange {
     },
     /// Gathers the tasks of a split volume on its home, so that the other copies can be merged.
     Select {
-        #[serde(serialize_with = "shoal_types::format::variant_since_projects")]
         name: String,
         epoch: u64,
         /// The services to add to the volume's users.

@@ -1,6 +1,6 @@
 //! The encoding of stored and transmitted values: a format byte, then the value in `bincode`.
 //!
-//! A release reads its own format and all earlier ones, and writes the oldest format that can hold the value. See
+//! A release reads its own format and all earlier ones, and writes only its own. See
 //! [`shoal_types::format`]. No other module uses `bincode`.
 
 use bincode::config::{Configuration, Limit, LittleEndian, Varint};
@@ -50,39 +50,17 @@ pub fn encode<T: Serialize>(value: &T) -> Result<Vec<u8>, EncodeError> {
     Ok(bytes)
 }
 
-/// Like [`encode`], but does not try the formats before `oldest`. Each try encodes all of `value`.
-pub fn encode_since<T: Serialize>(oldest: Format, value: &T) -> Result<Vec<u8>, EncodeError> {
-    let mut bytes = Vec::new();
-    append(oldest, value, &mut bytes)?;
-    Ok(bytes)
-}
-
 /// Appends the encoding of `value` to `bytes`, and returns the feature level that its readers need.
 pub fn encode_into<T: Serialize>(
     value: &T,
     bytes: &mut Vec<u8>,
 ) -> Result<FeatureLevel, EncodeError> {
-    append(Format::One, value, bytes)
-}
-
-fn append<T: Serialize>(
-    mut format: Format,
-    value: &T,
-    bytes: &mut Vec<u8>,
-) -> Result<FeatureLevel, EncodeError> {
-    let start = bytes.len();
-    loop {
-        bytes.push(format as u8);
-        let write = || bincode::serde::encode_into_std_write(value, bytes, CONFIG);
-        let (written, required) = format::scoped(format, write);
-        let kind = std::any::type_name::<T>();
-        written.map_err(|source| EncodeError { kind, source })?;
-        if required.format <= format {
-            return Ok(required.level);
-        }
-        format = required.format;
-        bytes.truncate(start);
-    }
+    bytes.push(Format::NEWEST as u8);
+    let write = || bincode::serde::encode_into_std_write(value, bytes, CONFIG);
+    let (written, level) = format::scoped(Format::NEWEST, write);
+    let kind = std::any::type_name::<T>();
+    written.map_err(|source| EncodeError { kind, source })?;
+    Ok(level)
 }
 
 /// Decodes a value that takes up all of `bytes`.
@@ -90,9 +68,9 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError> {
     let kind = std::any::type_name::<T>();
     let (&found, body) = bytes.split_first().ok_or(DecodeError::Empty { kind })?;
     let format = Format::from_byte(found).ok_or(DecodeError::Format { kind, found })?;
-    let (value, required) = format::scoped(format, || decode_body(kind, body));
+    let (value, _) = format::scoped(format, || decode_body(kind, body));
     // `Format::First` has the same byte as `Format::One`, and lacks one of its fields.
-    if value.is_err() && format == Format::One && required.format == Format::One {
+    if value.is_err() && format == Format::One {
         let (older, _) = format::scoped(Format::First, || decode_body(kind, body));
         return older.or(value);
     }
@@ -114,9 +92,9 @@ mod tests {
     use std::{net::Ipv4Addr, time::Duration};
 
     use shoal_types::{
-        ClusterId, NodeId, TaskId, TaskState, TaskStatus, Timestamp, TunnelKey,
-        object::{Cluster, Meta, NodeDescription, SnapshotSettings, Trust, UnlockKey},
-        spec::{ContainerSpec, LogDriver, MountKind, ServiceMode, ServiceSpec, Swap, TaskSpec},
+        ClusterId, NodeId, TaskId, TaskState, TaskStatus, Timestamp,
+        object::{Cluster, Meta, SnapshotSettings, Trust, UnlockKey},
+        spec::{ContainerSpec, LogDriver, MountKind, Swap, TaskSpec},
         wire::{AgentMessage, Farewell, ManagerMessage, NetworkEndpoint, Purpose},
     };
 
@@ -129,6 +107,19 @@ mod tests {
     const FIVE: u8 = 5;
     const SIX: u8 = 6;
 
+    /// Checks that `stored`, as an earlier release wrote it, still decodes to `value`, and that the
+    /// value survives the current format.
+    #[track_caller]
+    fn assert_reads<T>(stored: &[u8], value: &T)
+    where
+        T: Serialize + DeserializeOwned + PartialEq + std::fmt::Debug,
+    {
+        assert_eq!(decode::<T>(stored).expect("decodes"), *value);
+        let current = encode(value).expect("encodes");
+        assert_eq!(current[0], SIX);
+        assert_eq!(decode::<T>(&current).expect("decodes"), *value);
+    }
+
     #[test]
     fn the_encoding_of_a_task_status_report_does_not_change() {
         let status = TaskStatus {
@@ -138,14 +129,12 @@ mod tests {
             ..TaskStatus::default()
         };
         let message = AgentMessage::Status(vec![(TaskId::from_random([0; 17]), status)]);
-        let bytes = encode(&message).expect("encodes");
         let mut golden = vec![1, 2, 1, 25];
         golden.extend([b'0'; 25]);
         golden.extend([7, 2, 7]);
         golden.extend(b"started");
         golden.extend([0, 0, 0]);
-        assert_eq!(bytes, golden);
-        assert_eq!(decode::<AgentMessage>(&bytes).expect("decodes"), message);
+        assert_reads(&golden, &message);
     }
 
     #[test]
@@ -155,17 +144,16 @@ mod tests {
         let v4: Ipv4Net = "10.1.2.0/24".parse().unwrap();
         let v6: Ipv6Net = "fd01::/64".parse().unwrap();
         let golden = [&[ONE, 10, 1, 2, 0, 24, 0xfd, 1][..], &[0; 14], &[64]].concat();
-        assert_eq!(encode(&(v4, v6)).unwrap(), golden);
-        assert_eq!(decode::<(Ipv4Net, Ipv6Net)>(&golden).unwrap(), (v4, v6));
+        assert_reads(&golden, &(v4, v6));
         assert!(decode::<Ipv4Net>(&[ONE, 10, 1, 2, 0, 33]).is_err());
     }
 
     #[test]
     fn the_wire_format_of_node_shutdown_messages_is_stable() {
-        assert_eq!(encode(&Purpose::Farewell).expect("encodes"), [1, 7]);
+        assert_eq!(encode(&Purpose::Farewell).expect("encodes"), [SIX, 7]);
         let all = [Farewell::Restart, Farewell::Shutdown, Farewell::Leave];
         let bytes = all.map(|farewell| encode(&farewell).expect("encodes"));
-        assert_eq!(bytes, [[1, 0], [1, 1], [1, 2]]);
+        assert_eq!(bytes, [[SIX, 0], [SIX, 1], [SIX, 2]]);
     }
 
     fn task(log_driver: Option<LogDriver>) -> TaskSpec {
@@ -193,11 +181,10 @@ mod tests {
     }
 
     #[test]
-    fn a_basic_task_spec_is_still_encoded_in_format_version_1() {
+    fn a_basic_task_spec_of_format_version_1_is_read() {
         let golden = [vec![ONE], golden_task()].concat();
         let plain = task(None);
-        assert_eq!(encode(&plain).expect("encodes"), golden);
-        assert_eq!(decode::<TaskSpec>(&golden).expect("decodes"), plain);
+        assert_reads(&golden, &plain);
     }
 
     #[test]
@@ -209,8 +196,7 @@ mod tests {
         let task = task(Some(driver));
         let added = [&[1, 4], &b"none"[..], &[1, 1, b'a', 1, b'b']].concat();
         let golden = [vec![TWO], golden_task(), added].concat();
-        assert_eq!(encode(&task).expect("encodes"), golden);
-        assert_eq!(decode::<TaskSpec>(&golden).expect("decodes"), task);
+        assert_reads(&golden, &task);
     }
 
     #[test]
@@ -221,8 +207,7 @@ mod tests {
         };
         // No log driver, followed by the new field.
         let golden = [vec![THREE], golden_task(), vec![0, 1]].concat();
-        assert_eq!(encode(&task).expect("encodes"), golden);
-        assert_eq!(decode::<TaskSpec>(&golden).expect("decodes"), task);
+        assert_reads(&golden, &task);
     }
 
     #[test]
@@ -236,8 +221,7 @@ mod tests {
         };
         // No log driver and no host network, followed by the new fields.
         let golden = [vec![FIVE], golden_task(), vec![0, 0, 1, 1, 1, 60]].concat();
-        assert_eq!(encode(&task).expect("encodes"), golden);
-        assert_eq!(decode::<TaskSpec>(&golden).expect("decodes"), task);
+        assert_reads(&golden, &task);
     }
 
     #[test]
@@ -251,14 +235,12 @@ mod tests {
         };
         let plain = [1, 1, b'v', 0, 0, 0];
         let golden = [&[ONE], &plain[..]].concat();
-        assert_eq!(encode(&volume).expect("encodes"), golden);
-        assert_eq!(decode::<MountKind>(&golden).expect("decodes"), volume);
+        assert_reads(&golden, &volume);
         if let MountKind::Volume { subpath, .. } = &mut volume {
             "s".clone_into(subpath);
         }
         let golden = [&[FIVE], &plain[..], &[1, b's']].concat();
-        assert_eq!(encode(&volume).expect("encodes"), golden);
-        assert_eq!(decode::<MountKind>(&golden).expect("decodes"), volume);
+        assert_reads(&golden, &volume);
     }
 
     #[test]
@@ -268,8 +250,7 @@ mod tests {
             subpath: "s".to_owned(),
         };
         let golden = [FIVE, 3, 1, b'i', 1, b's'];
-        assert_eq!(encode(&mount).expect("encodes"), golden);
-        assert_eq!(decode::<MountKind>(&golden).expect("decodes"), mount);
+        assert_reads(&golden, &mount);
     }
 
     #[test]
@@ -284,14 +265,10 @@ mod tests {
         let id = [&[25], &[b'0'; 25][..]].concat();
         let plain = [&[10, 0, 1, 5], &id[..], &[1, b'w'], &id].concat();
         let golden = [&[ONE], &plain[..]].concat();
-        assert_eq!(encode(&endpoint).expect("encodes"), golden);
+        assert_reads(&golden, &endpoint);
         endpoint.hostname = "h".to_owned();
         let golden = [&[FOUR], &plain[..], &[1, b'h']].concat();
-        assert_eq!(encode(&endpoint).expect("encodes"), golden);
-        assert_eq!(
-            decode::<NetworkEndpoint>(&golden).expect("decodes"),
-            endpoint
-        );
+        assert_reads(&golden, &endpoint);
     }
 
     fn cluster(heartbeat_period: Duration) -> Cluster {
@@ -330,11 +307,7 @@ mod tests {
         let period = Duration::from_millis(2500);
         let golden = [vec![ONE], golden_cluster(), vec![2, 252]].concat();
         let golden = [golden, 500_000_000_u32.to_le_bytes().to_vec()].concat();
-        assert_eq!(encode(&cluster(period)).expect("encodes"), golden);
-        assert_eq!(
-            decode::<Cluster>(&golden).expect("decodes"),
-            cluster(period)
-        );
+        assert_reads(&golden, &cluster(period));
 
         let older = [vec![ONE], golden_cluster()].concat();
         let read = decode::<Cluster>(&older).expect("decodes");
@@ -359,8 +332,7 @@ mod tests {
         };
         let golden = [vec![FIVE], golden_cluster(), vec![5, 0, 9, 2, 3, 1]].concat();
         let golden = [golden, vec![6; 32]].concat();
-        assert_eq!(encode(&cluster).expect("encodes"), golden);
-        assert_eq!(decode::<Cluster>(&golden).expect("decodes"), cluster);
+        assert_reads(&golden, &cluster);
     }
 
     fn encode_with_level<T: Serialize>(value: &T) -> (Vec<u8>, FeatureLevel) {
@@ -378,7 +350,7 @@ mod tests {
         assert_eq!(decode::<Cluster>(&golden).expect("decodes"), cluster);
         assert_eq!(
             encode_with_level(&cluster),
-            (golden, FeatureLevel::EXTENSIONS)
+            (golden, FeatureLevel::default())
         );
     }
 
@@ -393,46 +365,6 @@ mod tests {
         let mut task: TaskSpec = decode(&bytes(3)).expect("decodes");
         task.force_update = 4;
         assert_eq!(encode(&task).expect("encodes"), bytes(4));
-    }
-
-    #[test]
-    fn node_descriptions_remain_readable_by_release_0_2_0() {
-        for key in [None, Some(TunnelKey([0xa5; 32]))] {
-            let mut description = NodeDescription {
-                plugins: vec![("Volume".to_owned(), "local".to_owned())],
-                ..NodeDescription::default()
-            };
-            let mut released = description.clone();
-            description.extensions.tunnel_key = key;
-            description.extensions.feature_level = FeatureLevel(7);
-            let names = key.iter().map(ToString::to_string).chain(["2=7".into()]);
-            let plugins = names.map(|name| ("Tunnel".to_owned(), name));
-            released.plugins.extend(plugins);
-
-            let (bytes, level) = encode_with_level(&description);
-            assert_eq!((bytes[0], level), (ONE, FeatureLevel::BASE));
-            assert_eq!(bytes, encode(&released).expect("encodes"));
-            let decoded: NodeDescription = decode(&bytes).expect("decodes");
-            assert_eq!(decoded, description);
-        }
-    }
-
-    #[test]
-    fn the_old_and_new_encodings_both_preserve_extension_fields() {
-        let mut spec = ServiceSpec::new("web", task(None), ServiceMode::Global);
-        spec.extensions.client_diff = Some("{}".to_owned());
-        let mut description = NodeDescription::default();
-        description.extensions.tunnel_key = Some(TunnelKey([1; 32]));
-        let mut value = (spec, description, cluster(Duration::from_secs(5)));
-        for (level, format) in [(FeatureLevel::BASE, ONE), (FeatureLevel::EXTENSIONS, SIX)] {
-            value.2.extensions.feature_level = level;
-            let bytes = encode(&value).expect("encodes");
-            let has = |text: &str| bytes.windows(text.len()).any(|w| w == text.as_bytes());
-            assert_eq!(bytes[0], format);
-            assert_eq!([has("shoal.wording"), has("Tunnel")], [format == ONE; 2]);
-            let decoded: (ServiceSpec, NodeDescription, Cluster) = decode(&bytes).expect("decodes");
-            assert_eq!(decoded, value);
-        }
     }
 
     #[test]
@@ -469,19 +401,5 @@ mod tests {
                 let _ = decode::<ManagerMessage>(&framed);
             }
         }
-    }
-
-    #[test]
-    fn a_node_description_with_a_malformed_wireguard_key_can_still_be_decoded() {
-        let sent = NodeDescription {
-            plugins: vec![("Tunnel".to_owned(), "no key".to_owned())],
-            ..NodeDescription::default()
-        };
-        let (body, _) =
-            format::scoped(Format::Six, || bincode::serde::encode_to_vec(&sent, CONFIG));
-        let received: NodeDescription = decode(&[vec![SIX], body.unwrap()].concat()).unwrap();
-
-        let stored = encode(&received).unwrap();
-        assert_eq!(decode::<NodeDescription>(&stored).unwrap(), received);
     }
 }

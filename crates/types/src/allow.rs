@@ -278,15 +278,6 @@ impl TryFrom<String> for Allow {
 impl From<Allow> for String {
     fn from(allow: Allow) -> Self {
         // An older manager could not read a token that has this exception.
-        if matches!(allow, Allow::Device(_)) {
-            format::require_level(FeatureLevel::PROJECTS);
-        }
-        if matches!(allow, Allow::ForwardAuth(_)) || allow == Allow::Host("*".to_owned()) {
-            format::require_level(FeatureLevel::HOSTING);
-        }
-        if matches!(allow, Allow::Fork(_)) {
-            format::require_level(FeatureLevel::CHANGES);
-        }
         if allow == Allow::Metadata {
             format::require_level(FeatureLevel::GUARDS);
         }

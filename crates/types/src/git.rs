@@ -4,10 +4,7 @@ use std::{collections::BTreeMap, fmt, str::FromStr};
 
 use serde::{Deserialize, Serialize};
 
-use crate::{
-    format::{self, FeatureLevel},
-    object::Sensitive,
-};
+use crate::object::Sensitive;
 
 /// The maximum length of a source, in bytes.
 const MAX_LENGTH: usize = 1024;
@@ -189,11 +186,6 @@ impl TryFrom<String> for GitSource {
 
 impl From<GitSource> for String {
     fn from(source: GitSource) -> Self {
-        // An older manager could not read a pattern.
-        if source.reference.contains('*') {
-            format::require_level(FeatureLevel::LIFECYCLE);
-        }
-
         source.to_string()
     }
 }

@@ -30,6 +30,7 @@ pub mod nat;
 pub mod object;
 mod one_off;
 pub mod project_files;
+pub mod release;
 pub mod selection;
 mod shared;
 pub mod spec;

@@ -102,12 +102,12 @@ pub struct Cluster {
     /// Determines how soon an unresponsive node is marked as down; see [`Cluster::HEARTBEAT_PERIOD`].
     #[serde(deserialize_with = "format::heartbeat_period")]
     pub heartbeat_period: Duration,
-    #[serde(with = "format::since_5")]
+    #[serde(deserialize_with = "format::since_5")]
     pub snapshots: SnapshotSettings,
     /// The key that managers need after a restart; `None` if the swarm is not locked.
-    #[serde(with = "format::since_5")]
+    #[serde(deserialize_with = "format::since_5")]
     pub unlock_key: Option<UnlockKey>,
-    #[serde(with = "format::since_6")]
+    #[serde(deserialize_with = "format::since_6")]
     pub extensions: ClusterExtensions,
 }
 
@@ -227,9 +227,9 @@ pub struct Node {
     /// Present on managers.
     pub manager: Option<ManagerStatus>,
     /// The leader's answers to [`NodeDescription::containers`].
-    #[serde(with = "format::since_5")]
+    #[serde(deserialize_with = "format::since_5")]
     pub containers: Vec<ContainerAttachment>,
-    #[serde(with = "format::since_6")]
+    #[serde(deserialize_with = "format::since_6")]
     pub extensions: NodeExtensions,
 }
 
@@ -248,9 +248,9 @@ pub struct NodeDescription {
     /// The address for traffic of cluster networks; `None` in local mode.
     pub data_addr: Option<IpAddr>,
     /// The requests to attach the node's standalone containers to cluster networks.
-    #[serde(with = "format::since_5")]
+    #[serde(deserialize_with = "format::since_5")]
     pub containers: Vec<AttachmentRequest>,
-    #[serde(with = "format::since_6")]
+    #[serde(deserialize_with = "format::since_6")]
     pub extensions: NodeDescriptionExtensions,
 }
 
@@ -342,7 +342,7 @@ pub struct Service {
     pub update: Option<UpdateStatus>,
     /// Why the endpoint cannot be allocated; empty if it can.
     pub err: String,
-    #[serde(with = "format::since_6")]
+    #[serde(deserialize_with = "format::since_6")]
     pub extensions: ServiceExtensions,
 }
 
@@ -442,7 +442,7 @@ pub struct Task {
     pub generic: Vec<GenericResource>,
     /// The earliest start time, which implements the restart delay.
     pub not_before: Timestamp,
-    #[serde(with = "format::since_6")]
+    #[serde(deserialize_with = "format::since_6")]
     pub extensions: TaskExtensions,
 }
 

@@ -321,7 +321,7 @@ async fn a_state_watcher_wakes_when_a_write_satisfies_its_condition() {
 }
 
 #[tokio::test]
-async fn writing_a_newer_format_raises_the_minimum_version_of_the_cluster() {
+async fn writing_a_newer_field_raises_the_minimum_version_of_the_cluster() {
     let dir = tempfile::tempdir().expect("a directory");
     let store = lone(config(dir.path())).await;
     let propose = |change| {
@@ -334,16 +334,22 @@ async fn writing_a_newer_format_raises_the_minimum_version_of_the_cluster() {
     let secret = |n| Secret::new(secret_id(n), format!("secret-{n}"), File::new("data"));
 
     propose(Change::create_named(secret(1))).await.expect("new");
-    assert_eq!(store.state().feature_level(), FeatureLevel::BASE);
-    let generic = Change::CreateNamed(secret(2).into());
-    propose(generic).await.expect("no node is too old");
-    assert_eq!(store.state().feature_level(), FeatureLevel::EXTENSIONS);
+    assert_eq!(store.state().feature_level(), FeatureLevel::default());
+    let mut cluster = Box::new(Cluster::clone(
+        store.state().cluster().expect("it is there"),
+    ));
+    cluster.extensions.unlimited_logs = true;
+    let version = cluster.meta.version;
+    propose(Change::UpdateCluster { version, cluster })
+        .await
+        .expect("no node is too old");
+    assert_eq!(store.state().feature_level(), FeatureLevel::GUARDS);
 
     store.shutdown().await;
     let store = lone(config(dir.path())).await;
     let state = store.read().await.expect("the store is the leader");
-    assert_eq!(state.feature_level(), FeatureLevel::EXTENSIONS);
-    assert_eq!(state.list::<kind::Secret>().count(), 2);
+    assert_eq!(state.feature_level(), FeatureLevel::GUARDS);
+    assert_eq!(state.list::<kind::Secret>().count(), 1);
     store.shutdown().await;
 }
 
@@ -358,8 +364,9 @@ async fn the_store_refuses_backward_incompatible_commands() {
     let old = Change::CreateNode(Box::new(super::released::old_node()));
     let before = store.propose(command(old)).await.expect("new");
 
-    let secret = Secret::new(secret_id(1), "key", File::new("data"));
-    let refused = store.propose(command(Change::CreateNamed(secret.into())));
+    let mut cluster = Cluster::new(ClusterId::from_random([1; 17]), Trust::default());
+    cluster.extensions.unlimited_logs = true;
+    let refused = store.propose(command(Change::CreateCluster(Box::new(cluster))));
     assert!(matches!(
         refused.await,
         Err(ProposeError::Rejected(Rejection::NodeTooOld { .. }))

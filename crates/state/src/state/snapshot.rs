@@ -5,7 +5,6 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 use shoal_types::{
     Timestamp, Version,
-    format::variant_since_6,
     object::{AnyNamed, Cluster, Config, NamedKind, Network, Node, Secret, Service, Task, kind},
 };
 
@@ -23,7 +22,7 @@ pub enum StoredObject {
     Secret(Entry<Arc<Secret>>),
     Config(Entry<Arc<Config>>),
     /// A named object of a kind that has no variant above.
-    Named(#[serde(serialize_with = "variant_since_6")] AnyNamed),
+    Named(AnyNamed),
 }
 
 /// An object in the stored format. Existing releases store each object as the change that creates it, so the first element

@@ -5,17 +5,13 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::certificate::Sensitive;
-use crate::{
-    Timestamp,
-    format::{self, FeatureLevel},
-};
+use crate::Timestamp;
 
 /// The body of an [`Alert`](super::Alert).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AlertState {
     /// The URL usually contains a credential, so it never leaves the managers.
     pub url: Sensitive,
-    #[serde(serialize_with = "serialize_format")]
     pub format: AlertFormat,
     /// Limits the alert to the problems of one stack. Empty selects all problems.
     pub stack: String,
@@ -40,18 +36,6 @@ pub enum AlertFormat {
     Teams,
 }
 
-#[allow(
-    clippy::trivially_copy_pass_by_ref,
-    reason = "serde passes a reference"
-)]
-fn serialize_format<S: serde::Serializer>(
-    value: &AlertFormat,
-    serializer: S,
-) -> Result<S::Ok, S::Error> {
-    format::require_level(value.level());
-    value.serialize(serializer)
-}
-
 impl AlertFormat {
     pub const ALL: [Self; 7] = [
         Self::Json,
@@ -62,14 +46,6 @@ impl AlertFormat {
         Self::Discord,
         Self::Teams,
     ];
-
-    /// Returns the level that all nodes must support before an alert has this format.
-    pub fn level(self) -> FeatureLevel {
-        match self {
-            Self::Discord | Self::Teams => FeatureLevel::HOSTING,
-            _ => FeatureLevel::OPERATIONS,
-        }
-    }
 
     pub fn as_str(self) -> &'static str {
         match self {

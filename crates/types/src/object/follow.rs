@@ -2,12 +2,11 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use serde::{Deserialize, Serialize, Serializer};
+use serde::{Deserialize, Serialize};
 
 use super::Grant;
 use crate::{
     Timestamp,
-    format::{self, FeatureLevel},
     git::{DeployKey, GitCredentials, GitSource},
     object::Sensitive,
     selection::{Selection, StoredFile},
@@ -39,7 +38,6 @@ pub struct Following {
     pub last_images: Option<Tried>,
     pub images: super::ImageWatch,
     /// The project's logins as values of `X-Registry-Auth`, by the host of their registry.
-    #[serde(serialize_with = "needs_lifecycle")]
     pub logins: BTreeMap<String, Sensitive>,
 }
 
@@ -53,7 +51,7 @@ pub struct FollowedGit {
     #[serde(flatten)]
     pub selection: Selection,
     /// By their paths in the repository.
-    #[serde(default, serialize_with = "needs_lifecycle")]
+    #[serde(default)]
     pub stored: BTreeMap<String, StoredFile>,
 }
 
@@ -131,15 +129,4 @@ pub struct Tried {
     pub started_at: Timestamp,
     pub ended_at: Timestamp,
     pub report: Report,
-}
-
-/// An older leader would delete the entries with its next write.
-fn needs_lifecycle<T: Serialize, S: Serializer>(
-    map: &BTreeMap<String, T>,
-    serializer: S,
-) -> Result<S::Ok, S::Error> {
-    if !map.is_empty() {
-        format::require_level(FeatureLevel::LIFECYCLE);
-    }
-    map.serialize(serializer)
 }

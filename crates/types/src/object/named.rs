@@ -1,7 +1,8 @@
 //! Named objects: objects with an id, a unique name, labels and a body, such as secrets and configs.
 //!
 //! The state, its snapshots, the manager's control API and the events handle every kind of named object alike. To add a
-//! kind, define its body and append a line to `named_kinds!` below, with a new [`FeatureLevel`].
+//! kind, define its body and append a line to `named_kinds!` below. Its first write must be preceded by
+//! a check of the [feature level](crate::format::FeatureLevel), because older managers cannot decode it.
 
 use std::{collections::BTreeMap, fmt, hash::Hash, sync::Arc};
 
@@ -24,7 +25,7 @@ use super::{
 use crate::{
     Id, ObjectId,
     extension::NamedExtensions,
-    format::{self, FeatureLevel},
+    format,
     spec::{MAX_SCOPED_NAME, scoped_limit, stack_of},
 };
 
@@ -35,13 +36,12 @@ const MAX_NAME: usize = 64;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(bound = "")]
 pub struct Named<K: NamedKind> {
-    #[serde(serialize_with = "serialize_id")]
     pub id: Id<K>,
     pub meta: Meta,
     pub name: String,
     pub labels: BTreeMap<String, String>,
     pub body: K::Body,
-    #[serde(with = "format::since_6")]
+    #[serde(deserialize_with = "format::since_6")]
     pub extensions: NamedExtensions,
 }
 
@@ -59,20 +59,9 @@ impl<K: NamedKind> Named<K> {
     }
 }
 
-/// Serializes the id, and records that the object needs the feature level of its kind.
-fn serialize_id<K: NamedKind, S: serde::Serializer>(
-    id: &Id<K>,
-    serializer: S,
-) -> Result<S::Ok, S::Error> {
-    format::require_level(K::LEVEL);
-    id.serialize(serializer)
-}
-
 /// A kind of named object. The marker types in [`kind`] implement it.
 pub trait NamedKind: Copy + Ord + Hash + fmt::Debug + Send + Sync + 'static {
     const KIND: Kind;
-    /// The level that all nodes must support before an object of this kind is stored.
-    const LEVEL: FeatureLevel;
     type Body: Clone + Eq + fmt::Debug + Serialize + DeserializeOwned + Send + Sync;
 
     fn erase(object: Arc<Named<Self>>) -> AnyNamed;
@@ -96,7 +85,7 @@ pub struct InvalidObject {
 }
 
 macro_rules! named_kinds {
-    ($($(#[$doc:meta])* $name:ident($body:ty): $word:literal, level $level:ident, check $check:path;)+) => {
+    ($($(#[$doc:meta])* $name:ident($body:ty): $word:literal, check $check:path;)+) => {
         /// The kind of a stored object. It is displayed with the name that users see, such as "service".
         #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
         pub enum Kind { Cluster, Node, Service, Task, Network, $($name),+ }
@@ -128,7 +117,6 @@ macro_rules! named_kinds {
 
             impl NamedKind for kind::$name {
                 const KIND: Kind = Kind::$name;
-                const LEVEL: FeatureLevel = FeatureLevel::$level;
                 type Body = $body;
 
                 fn erase(object: Arc<$name>) -> AnyNamed {
@@ -195,37 +183,37 @@ macro_rules! named_kinds {
 // The order of these kinds is part of the stored format, so add new kinds only at the end.
 named_kinds! {
     /// A secret. Its data is sent only to nodes that run a task which uses it.
-    Secret(File): "secret", level BASE, check check_secret;
+    Secret(File): "secret", check check_secret;
     /// A config: like a secret, but readable through the API.
-    Config(File): "config", level BASE, check check_config;
+    Config(File): "config", check check_config;
     /// The record of a claimed local volume.
-    Volume(VolumeState): "volume", level DATA, check check_volume;
+    Volume(VolumeState): "volume", check check_volume;
     /// The certificate of a host name or wildcard, and the progress of its order.
-    Certificate(CertificateState): "certificate", level ROUTES, check check_certificate;
+    Certificate(CertificateState): "certificate", check check_certificate;
     /// An access token of the API.
-    Token(TokenState): "token", level OPERATIONS, check check_token;
+    Token(TokenState): "token", check check_token;
     /// A webhook that is notified of problems, and the progress of its deliveries.
-    Alert(AlertState): "alert", level OPERATIONS, check check_alert;
+    Alert(AlertState): "alert", check check_alert;
     /// A successful deployment of a stack by `shoal deploy`.
-    Deployment(DeploymentState): "deployment", level PROJECTS, check check_stack_object;
+    Deployment(DeploymentState): "deployment", check check_stack_object;
     /// The right to deploy the stack of this name. It remains after an unfinished deployment.
-    Lease(LeaseState): "lease", level PROJECTS, check check_stack_object;
+    Lease(LeaseState): "lease", check check_stack_object;
     /// The nodes of the service groups and host paths of the stack with this name.
-    Homes(HomesState): "homes", level PROJECTS, check check_homes;
+    Homes(HomesState): "homes", check check_homes;
     /// The target of the cluster's backups. There is at most one such object.
-    BackupConfig(BackupSettings): "backup target", level STORAGE, check check_backup_config;
+    BackupConfig(BackupSettings): "backup target", check check_backup_config;
     /// The state of the backups of the volume with this name, or of the cluster.
-    BackupRecord(BackupState): "backup", level STORAGE, check check_backup_record;
+    BackupRecord(BackupState): "backup", check check_backup_record;
     /// The routes of the stack with this name answer with the maintenance page.
-    Maintenance(MaintenanceState): "maintenance", level WORKFLOWS, check check_stack_object;
+    Maintenance(MaintenanceState): "maintenance", check check_stack_object;
     /// The expiry or the removal of the stack with this name.
-    StackRecord(StackState): "stack", level WORKFLOWS, check check_stack_object;
+    StackRecord(StackState): "stack", check check_stack_object;
     /// A restore point whose data is in snapshots on the nodes. Its name is `STACK/ID`.
-    LocalPoint(PointState): "restore point", level CHANGES, check check_stack_object;
+    LocalPoint(PointState): "restore point", check check_stack_object;
     /// The current or last restore of the stack with this name.
-    ProjectRestore(RestoreState): "restore", level CHANGES, check check_stack_object;
+    ProjectRestore(RestoreState): "restore", check check_stack_object;
     /// What the stack with this name follows, and the results of its automatic updates.
-    Follow(FollowState): "follow record", level CHANGES, check check_stack_object;
+    Follow(FollowState): "follow record", check check_stack_object;
 }
 
 pub type LeaseId = Id<kind::Lease>;
@@ -264,7 +252,7 @@ impl fmt::Display for Kind {
 pub struct File {
     pub data: Vec<u8>,
     /// The data is a Go template, expanded for each task.
-    #[serde(with = "format::since_3")]
+    #[serde(deserialize_with = "format::since_3")]
     pub templated: bool,
 }
 

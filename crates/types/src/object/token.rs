@@ -4,11 +4,7 @@ use std::{fmt, str::FromStr};
 
 use serde::{Deserialize, Serialize};
 
-use crate::{
-    Allow, Timestamp,
-    format::{self, FeatureLevel},
-    spec::check_stack_name,
-};
+use crate::{Allow, Timestamp, spec::check_stack_name};
 
 /// The maximum number of entries in [`Grant::allow`].
 const MAX_ALLOW: usize = 64;
@@ -67,25 +63,9 @@ pub struct Grant {
     /// The only stack that the client can see and change. `None` means all stacks. A token may
     /// have a pattern such as `pr-*`, or a comma-separated list of names and patterns, from which
     /// each request selects one stack.
-    #[serde(serialize_with = "serialize_stack")]
     pub stack: Option<String>,
     /// The exceptions to the restrictions of the deploy role.
     pub allow: Vec<Allow>,
-}
-
-/// An older manager would take a pattern or a list for the name of a stack.
-#[allow(clippy::ref_option, reason = "serde passes a reference to the field")]
-fn serialize_stack<S: serde::Serializer>(
-    stack: &Option<String>,
-    serializer: S,
-) -> Result<S::Ok, S::Error> {
-    if stack.as_ref().is_some_and(|stack| stack.ends_with('*')) {
-        format::require_level(FeatureLevel::WORKFLOWS);
-    }
-    if stack.as_ref().is_some_and(|stack| stack.contains(',')) {
-        format::require_level(FeatureLevel::LIFECYCLE);
-    }
-    stack.serialize(serializer)
 }
 
 /// The hyphen keeps `pr*` from matching `production`.

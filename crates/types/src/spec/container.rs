@@ -147,21 +147,20 @@ pub enum MountKind {
         labels: BTreeMap<String, String>,
         driver_options: BTreeMap<String, String>,
         /// The relative path to mount; empty mounts everything.
-        #[serde(with = "format::since_5")]
+        #[serde(deserialize_with = "format::since_5")]
         subpath: String,
     },
     Tmpfs(Tmpfs),
     /// The files of an image, read-only.
     Image {
         /// Name or id.
-        #[serde(with = "format::since_5")]
+        #[serde(deserialize_with = "format::since_5")]
         image: String,
         /// The relative path to mount; empty mounts everything.
         subpath: String,
     },
     /// A volume of a volume plugin. The other fields are those of [`Self::Volume`].
     PluginVolume {
-        #[serde(serialize_with = "format::variant_since_networks")]
         driver: String,
         name: String,
         no_copy: bool,
@@ -231,7 +230,7 @@ pub struct Tmpfs {
     /// Permission bits; 0: 01777.
     pub mode: u32,
     /// Further options of tmpfs(5) and mount(8), such as `exec` and `uid=1000`.
-    #[serde(default, with = "format::since_5")]
+    #[serde(default, deserialize_with = "format::since_5")]
     pub options: Vec<String>,
 }
 

@@ -24,12 +24,12 @@ pub struct NetworkSpec {
     pub ingress: bool,
     pub ipam: Ipam,
     /// Options of the IPAM driver. They have no effect, and are stored only to be shown.
-    #[serde(with = "format::since_5")]
+    #[serde(deserialize_with = "format::since_5")]
     pub ipam_options: Option<BTreeMap<String, String>>,
     /// Addresses that are excluded from allocation (`--aux-address`), by name.
-    #[serde(with = "format::since_5")]
+    #[serde(deserialize_with = "format::since_5")]
     pub set_aside: BTreeMap<String, std::net::IpAddr>,
-    #[serde(with = "format::since_6")]
+    #[serde(deserialize_with = "format::since_6")]
     pub extensions: NetworkSpecExtensions,
 }
 

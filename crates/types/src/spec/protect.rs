@@ -117,19 +117,6 @@ impl Protect {
         key == Self::LABEL || option_of(key).is_some()
     }
 
-    /// Returns whether a mount has a value that nodes below the feature level `CHANGES` cannot
-    /// parse. They would treat the volume as unprotected.
-    pub fn has_newer_value(kind: &MountKind) -> bool {
-        let MountKind::Volume { labels, .. } = kind else {
-            return false;
-        };
-        labels.iter().any(|(key, value)| match option_of(key) {
-            Some("backup") => matches!(value.trim(), "weekly" | "monthly"),
-            Some("keep") => value.contains("yearly"),
-            _ => false,
-        })
-    }
-
     /// Returns the protection that a mount of a stored spec requests. Older releases stored labels
     /// without validation, so invalid ones select none.
     pub fn of_mount(kind: &MountKind) -> Option<Self> {

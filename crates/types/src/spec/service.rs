@@ -24,7 +24,7 @@ pub struct ServiceSpec {
     pub update: UpdateConfig,
     pub rollback: UpdateConfig,
     pub endpoint: EndpointSpec,
-    #[serde(with = "format::since_6")]
+    #[serde(deserialize_with = "format::since_6")]
     pub extensions: ServiceSpecExtensions,
 }
 
@@ -141,14 +141,14 @@ pub struct TaskSpec {
     /// Bumped by `service update --force` to replace tasks whose spec did not change.
     pub force_update: u64,
     /// `None` selects the node's default driver.
-    #[serde(with = "format::since_2")]
+    #[serde(deserialize_with = "format::since_2")]
     pub log_driver: Option<LogDriver>,
     /// The container uses the host's network namespace, and has no address in any cluster network.
-    #[serde(with = "format::since_3")]
+    #[serde(deserialize_with = "format::since_3")]
     pub host_network: bool,
-    #[serde(with = "format::since_5")]
+    #[serde(deserialize_with = "format::since_5")]
     pub swap: Swap,
-    #[serde(with = "format::since_6")]
+    #[serde(deserialize_with = "format::since_6")]
     pub extensions: TaskSpecExtensions,
 }
 
@@ -195,20 +195,7 @@ pub struct Resources {
     /// Limits only.
     pub pids: u64,
     /// Reservations and node totals only.
-    #[serde(serialize_with = "serialize_reserved")]
     pub generic: Vec<GenericResource>,
-}
-
-/// Requires a feature level for reservations by name, because an older scheduler would assign any resource of the kind.
-fn serialize_reserved<S: serde::Serializer>(
-    resources: &[GenericResource],
-    serializer: S,
-) -> Result<S::Ok, S::Error> {
-    let is_named = |resource: &GenericResource| matches!(resource, GenericResource::Named { .. });
-    if resources.iter().any(is_named) {
-        format::require_level(format::FeatureLevel::NETWORKS);
-    }
-    resources.serialize(serializer)
 }
 
 /// A countable node resource that tasks reserve, such as a GPU.

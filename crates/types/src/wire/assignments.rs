@@ -35,9 +35,9 @@ pub struct Assignments {
     /// The UDP port of the data path; 0 in local mode.
     pub data_path_port: u16,
     /// The attachments of the node's standalone containers to cluster networks.
-    #[serde(with = "format::since_5")]
+    #[serde(deserialize_with = "format::since_5")]
     pub containers: Vec<ContainerAttachment>,
-    #[serde(with = "format::since_6")]
+    #[serde(deserialize_with = "format::since_6")]
     pub extensions: AssignmentsExtensions,
 }
 
@@ -55,10 +55,10 @@ pub struct DataPeer {
     pub node: NodeId,
     pub addr: IpAddr,
     /// The managers have marked the node as down. Its kernel may still forward traffic, so the route to it stays.
-    #[serde(with = "format::since_4")]
+    #[serde(deserialize_with = "format::since_4")]
     pub is_down: bool,
     /// The node's public key. It is sent only to nodes that have an encrypted network.
-    #[serde(with = "format::since_5")]
+    #[serde(deserialize_with = "format::since_5")]
     pub key: Option<TunnelKey>,
 }
 
@@ -73,10 +73,10 @@ pub struct NetworkAssignment {
     pub internal: bool,
     pub ingress: bool,
     /// The MTU between nodes, if the user set one.
-    #[serde(with = "format::since_2")]
+    #[serde(deserialize_with = "format::since_2")]
     pub mtu: Option<u16>,
     /// Whether traffic between nodes is encrypted. If encryption is required but impossible, the traffic is dropped.
-    #[serde(with = "format::since_5")]
+    #[serde(deserialize_with = "format::since_5")]
     pub encrypted: bool,
     pub services: Vec<NetworkService>,
     /// All containers that have an address in this network, sorted by address.
@@ -114,6 +114,6 @@ pub struct NetworkEndpoint {
     pub node: NodeId,
     /// The hostname from the service's spec, which also resolves to `addr`; empty if the spec has none. For a
     /// standalone container, its other names, separated by spaces.
-    #[serde(with = "format::since_4")]
+    #[serde(deserialize_with = "format::since_4")]
     pub hostname: String,
 }

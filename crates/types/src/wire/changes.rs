@@ -32,9 +32,9 @@ pub struct AssignmentChanges {
     pub managers: Option<Vec<ManagerPeer>>,
     pub peers: Option<Vec<DataPeer>>,
     pub data_path_port: u16,
-    #[serde(with = "format::since_5")]
+    #[serde(deserialize_with = "format::since_5")]
     pub containers: Option<Vec<ContainerAttachment>>,
-    #[serde(with = "format::since_6")]
+    #[serde(deserialize_with = "format::since_6")]
     pub extensions: Option<AssignmentsExtensions>,
 }
 

@@ -48,7 +48,7 @@ pub enum Part {
 /// The place of the images' blobs in a backup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Layout {
-    /// Inside the archive, where releases up to 0.5.0 look for them.
+    /// No longer requested. The variant keeps the encoding of the next one.
     SingleArchive,
     /// In files beside the archive, which restic reads only once.
     SeparateBlobs,

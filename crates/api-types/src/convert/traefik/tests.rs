@@ -275,8 +275,6 @@ fn a_login_can_have_a_page_and_cookies() {
     let expected = "a.test:81,forward-auth=login/auth,forward-auth-page=/in?rd={url},\
         forward-auth-cookie=S_0,forward-auth-cookie=S_1";
     assert_routes(&labels, &[expected]);
-    let level = convert(&labels).unwrap()[0].level();
-    assert_eq!(level, shoal_types::format::FeatureLevel::CHANGES);
 
     let plain = convert(&labels[1..]).unwrap_err();
     assert!(plain.field().ends_with("sslRedirect"), "{plain}");

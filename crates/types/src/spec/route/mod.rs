@@ -7,10 +7,9 @@ mod tests;
 
 use std::time::Duration;
 
-use serde::{Deserialize, Serialize, Serializer};
+use serde::{Deserialize, Serialize};
 
 use super::cidr::Cidr;
-use crate::format::{self, FeatureLevel};
 
 pub use parse::RouteError;
 pub use proxy::{ForwardAuth, ProxyOptions, Rate};
@@ -23,7 +22,6 @@ pub struct Route {
     /// The label's suffix, which is unique in the service. It is empty for the label `shoal.route`.
     pub name: String,
     /// A lowercase host name. `*.example.com` matches all names below `example.com`.
-    #[serde(serialize_with = "serialize_host")]
     pub host: String,
     /// A prefix of whole path segments, without a trailing slash. An empty path matches all paths.
     pub path: String,
@@ -59,24 +57,8 @@ pub struct Route {
     pub idle: Option<Duration>,
     /// The other stacks or services that may have routes for this host.
     pub share: Vec<String>,
-    #[serde(
-        skip_serializing_if = "ProxyOptions::is_empty",
-        serialize_with = "serialize_proxy"
-    )]
+    #[serde(skip_serializing_if = "ProxyOptions::is_empty")]
     pub proxy: ProxyOptions,
-}
-
-fn serialize_host<S: Serializer>(host: &str, serializer: S) -> Result<S::Ok, S::Error> {
-    if host == Route::CATCH_ALL {
-        format::require_level(FeatureLevel::HOSTING);
-    }
-    serializer.serialize_str(host)
-}
-
-/// An older node would ignore these options, and serve the route without its login.
-fn serialize_proxy<S: Serializer>(proxy: &ProxyOptions, serializer: S) -> Result<S::Ok, S::Error> {
-    format::require_level(proxy.level());
-    proxy.serialize(serializer)
 }
 
 impl Route {
@@ -89,15 +71,6 @@ impl Route {
     pub const PORTS: [u16; 2] = [80, 443];
     /// The host that matches every name and address that has no route of its own.
     pub const CATCH_ALL: &str = "*";
-
-    /// Returns the feature level that all nodes need for this route.
-    pub fn level(&self) -> FeatureLevel {
-        if self.proxy.is_empty() && self.host != Self::CATCH_ALL {
-            FeatureLevel::ROUTES
-        } else {
-            self.proxy.level()
-        }
-    }
 
     /// Returns the route name in `label`, or `None` if the label is not a route.
     pub fn name_in(label: &str) -> Option<&str> {

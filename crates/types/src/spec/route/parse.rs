@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use super::Route;
 use crate::{
-    format::FeatureLevel,
     spec::name::{MAX_SCOPED_NAME, check_name, check_stack_name},
     units::{self, Base},
 };
@@ -88,21 +87,6 @@ impl Route {
         }
         route.check_proxy_options()?;
         Ok(route)
-    }
-
-    /// Returns the feature level that a manager needs to parse `text`, which it does at each update
-    /// of the service. Release 0.3.0 reads `body=` only as a whole number with a unit up to `g`.
-    pub fn syntax_level(text: &str) -> FeatureLevel {
-        let mut sizes = Self::fields(text).filter_map(|field| field.trim().strip_prefix("body="));
-        let is_new = sizes.any(|size| {
-            let unit = size.trim_start_matches(|c: char| c.is_ascii_digit());
-            !unit.is_empty() && !unit.to_ascii_lowercase().starts_with(['b', 'k', 'm', 'g'])
-        });
-        if is_new {
-            FeatureLevel::HOSTING
-        } else {
-            FeatureLevel::ROUTES
-        }
     }
 
     /// Splits a route at its commas, except those within the quotes of `header="…"`.

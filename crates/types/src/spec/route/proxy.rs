@@ -9,7 +9,6 @@ use super::{
     parse::{invalid, is_request_path, parse_duration, parse_port, split, split_path},
 };
 use crate::{
-    format::FeatureLevel,
     spec::{ServiceSpec, name::check_reference},
     units,
 };
@@ -27,7 +26,7 @@ const RESERVED_HEADERS: &str = "connection content-encoding content-length conte
     host keep-alive proxy-connection te trailer transfer-encoding upgrade x-forwarded-for \
     x-forwarded-host x-forwarded-port x-forwarded-prefix x-forwarded-proto x-real-ip";
 
-/// The options of a route that need at least [`FeatureLevel::HOSTING`].
+/// The options of a route that change how its requests are proxied.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ProxyOptions {
@@ -88,14 +87,6 @@ pub struct Rate {
 impl ProxyOptions {
     pub fn is_empty(&self) -> bool {
         *self == Self::default()
-    }
-
-    pub(super) fn level(&self) -> FeatureLevel {
-        if self.has_session_options() {
-            FeatureLevel::CHANGES
-        } else {
-            FeatureLevel::HOSTING
-        }
     }
 
     fn has_session_options(&self) -> bool {

@@ -75,17 +75,16 @@ fn errors_name_the_invalid_part() {
 }
 
 #[test]
-fn new_forms_of_a_body_size_need_a_newer_feature_level() {
-    for (size, bytes, level) in [
-        ("512", 512, FeatureLevel::ROUTES),
-        ("2GiB", 2 << 30, FeatureLevel::ROUTES),
-        ("1.5m", 3 << 19, FeatureLevel::HOSTING),
-        ("1 k", 1024, FeatureLevel::HOSTING),
-        ("1t", 1 << 40, FeatureLevel::HOSTING),
+fn a_body_size_may_have_a_fraction_and_any_unit() {
+    for (size, bytes) in [
+        ("512", 512),
+        ("2GiB", 2 << 30),
+        ("1.5m", 3 << 19),
+        ("1 k", 1024),
+        ("1t", 1 << 40),
     ] {
         let text = format!("a.test:80, body={size} ,strip");
         assert_eq!(Route::parse("", &text).unwrap().body, Some(bytes));
-        assert_eq!(Route::syntax_level(&text), level, "{size}");
     }
 }
 

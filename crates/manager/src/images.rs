@@ -15,7 +15,6 @@ use std::{
 use shoal_raft_store::{State, specs_of};
 use shoal_types::{
     NodeId,
-    format::FeatureLevel,
     image::{CopyStatus, ImageRole, digest_of},
     object::{Node, NodeState, Task},
     project_files,
@@ -56,9 +55,6 @@ fn file_images(state: &State) -> BTreeSet<&str> {
 /// Returns the images that only recorded deployments and restore points use, each with its ID. A
 /// record does not say which are cluster images, but nodes find only those by the pinned digest.
 fn recorded_images(state: &State) -> BTreeMap<&str, &str> {
-    if !state.supports(FeatureLevel::CHANGES) {
-        return BTreeMap::new();
-    }
     let current: BTreeSet<&str> = state.service_images().collect();
     crate::projects::deployments::images(state)
         .filter(|name| !current.contains(name) && project_files::id_of(name).is_none())
@@ -97,7 +93,6 @@ pub fn origin(
         return current.extensions.image_origin;
     }
     let id = digest_of(reference)?;
-    let holder = holder.filter(|_| state.supports(FeatureLevel::DATA));
     holder.or_else(|| spec_with(state, id)?.extensions.image_origin)
 }
 

@@ -450,10 +450,6 @@ impl Manager {
             let state = port.store.state();
             let description = state.node(&node).map(|node| &node.description);
             let hostname = description.map_or_else(|| node.to_string(), |d| d.hostname.clone());
-            if let Some(old) = description.filter(|d| d.engine_version.starts_with("0.1.")) {
-                let version = old.engine_version.clone();
-                return Err(ContainersError::Old { hostname, version });
-            }
             let stream = port.hub.open_stream(node, Open::Containers).await;
             stream.ok_or(ContainersError::Silent { hostname })
         })
@@ -523,8 +519,4 @@ pub enum LogsError {
 pub enum ContainersError {
     #[error("the request needs node {hostname}, which does not answer")]
     Silent { hostname: String },
-    #[error(
-        "the request needs node {hostname}, which runs Shoal {version}: upgrade it, or run the command on that node"
-    )]
-    Old { hostname: String, version: String },
 }

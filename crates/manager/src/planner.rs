@@ -317,6 +317,9 @@ impl Planner {
         if let Some(change) = root_rotation::advance(&draft.state, rng) {
             self.push(&mut draft, change);
         }
+        if let Some(raise) = draft.state.raise_to_floor() {
+            self.push(&mut draft, raise);
+        }
         self.plan_volumes(&mut draft, rng);
         if std::mem::take(&mut self.reroute) || self.retry {
             self.plan_routers(&mut draft);

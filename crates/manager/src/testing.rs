@@ -5,6 +5,7 @@ use std::{collections::BTreeMap, net::Ipv4Addr};
 use shoal_raft_store::Change;
 use shoal_types::{
     ClusterId, NetworkId, NodeId, ServiceId, TaskId, Timestamp,
+    format::FeatureLevel,
     object::{
         Cluster, Meta, Network, Node, NodeDescription, NodeResources, NodeState, NodeStatus, Task,
         Trust,
@@ -39,6 +40,8 @@ pub(crate) fn network_id(n: u32) -> NetworkId {
 
 /// A ready manager with 2 CPUs and 1 GiB.
 pub(crate) fn node(n: u32) -> Node {
+    let mut description = NodeDescription::default();
+    description.extensions.feature_level = FeatureLevel::FLOOR;
     Node {
         id: node_id(n),
         meta: Meta::default(),
@@ -59,7 +62,7 @@ pub(crate) fn node(n: u32) -> Node {
                 memory_bytes: 1 << 30,
                 generic: Vec::new(),
             },
-            ..NodeDescription::default()
+            ..description
         },
         status: NodeStatus {
             state: NodeState::Ready,
@@ -91,7 +94,7 @@ pub(crate) fn task(service: u32, id: u32) -> Task {
 
 /// A cluster with its two predefined networks and an attachable one, number 3.
 pub(crate) fn cluster_changes() -> Vec<Change> {
-    let cluster = Cluster::new(ClusterId::from_random([1; 17]), Trust::default());
+    let mut cluster = Cluster::new(ClusterId::from_random([1; 17]), Trust::default());
     let network = |n: u32, name: &str, ingress: bool| {
         let subnet = Ipv4Net::containing(Ipv4Addr::new(10, 0, u8::try_from(n).unwrap() - 1, 0), 24);
         let subnet = subnet.unwrap();
@@ -111,21 +114,11 @@ pub(crate) fn cluster_changes() -> Vec<Change> {
             predefined: n < 3,
         }))
     };
+    cluster.extensions.feature_level = FeatureLevel::FLOOR;
     vec![
         Change::CreateCluster(Box::new(cluster)),
         network(1, "ingress", true),
         network(2, "bridge", false),
         network(3, "front", false),
     ]
-}
-
-/// The changes that make nodes 1 to `nodes` report the newest feature level.
-pub(crate) fn upgrade_nodes(nodes: u32) -> Vec<Change> {
-    let upgrade = |n| {
-        let mut description = Box::new(node(n).description);
-        description.extensions.feature_level = shoal_types::format::FeatureLevel::DATA;
-        let id = node_id(n);
-        Change::SetNodeDescription { id, description }
-    };
-    (1..=nodes).map(upgrade).collect()
 }

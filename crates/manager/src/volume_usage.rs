@@ -7,7 +7,6 @@ use shoal_raft_store::{State, Store};
 use shoal_transport::session;
 use shoal_types::{
     NodeId,
-    format::FeatureLevel,
     object::NodeState,
     wire::{Open, VolumeUsage},
 };
@@ -137,10 +136,9 @@ fn batches(state: &State, viewed: &BTreeMap<String, Instant>) -> Vec<Batch> {
 }
 
 fn can_answer(state: &State, node: NodeId) -> bool {
-    state.node(&node).is_some_and(|node| {
-        node.status.state != NodeState::Down
-            && node.description.extensions.feature_level >= FeatureLevel::STORAGE
-    })
+    state
+        .node(&node)
+        .is_some_and(|node| node.status.state != NodeState::Down)
 }
 
 async fn repeat(hub: Arc<Hub>, batch: Batch) {

@@ -43,6 +43,8 @@ fn founding() -> Founding {
 }
 
 fn description() -> NodeDescription {
+    let mut description = NodeDescription::default();
+    description.extensions.feature_level = shoal_types::format::FeatureLevel::CURRENT;
     NodeDescription {
         hostname: "one".to_owned(),
         platform: Platform {
@@ -54,7 +56,7 @@ fn description() -> NodeDescription {
             memory_bytes: 8 << 30,
             generic: Vec::new(),
         },
-        ..NodeDescription::default()
+        ..description
     }
 }
 
@@ -196,7 +198,12 @@ async fn agent(
                     .unwrap()
                     .extend(tasks.into_iter().map(|(task, _state)| task));
             }
-            Ok(Some(ManagerMessage::Welcome { .. })) => {}
+            Ok(Some(
+                ManagerMessage::Welcome { .. }
+                | ManagerMessage::ServesImages
+                | ManagerMessage::WantsUsage
+                | ManagerMessage::WantsTraffic,
+            )) => {}
             Ok(Some(ManagerMessage::Refused { reason })) => panic!("refused: {reason}"),
             Ok(None) | Err(_) => return,
             Ok(Some(other)) => panic!("{other:?}"),

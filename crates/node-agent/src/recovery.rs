@@ -2,11 +2,10 @@
 //!
 //! The backup is one tar archive: the leader's files, followed by the entries of an image archive.
 //! It stays in memory, so no secret is written to a disk. The images' blobs are separate files
-//! beside it, which restic reads only once. While an older node needs it, they are inside instead.
+//! beside it, which restic reads only once. Older backups have them inside instead.
 
 use std::{error::Error, io};
 
-use futures_util::TryFutureExt as _;
 use shoal_engine::{Engine, image::ProgressSink};
 use shoal_storage::restic::{Restic, Tags};
 use shoal_transport::{
@@ -20,7 +19,7 @@ use shoal_types::{
     wire::{
         ImageFetch,
         backup::Backup,
-        recovery::{Layout, Part, Request},
+        recovery::{Part, Request},
     },
 };
 use tokio::{
@@ -72,7 +71,7 @@ async fn execute(engine: &Engine, peers: &ClusterImages, stream: &mut Stream) ->
             run,
             time,
             images,
-            layout,
+            layout: _,
         } => {
             // Opening the repository takes long enough for a preview to be removed.
             let mut leases = Vec::new();
@@ -88,7 +87,7 @@ async fn execute(engine: &Engine, peers: &ClusterImages, stream: &mut Stream) ->
                 run,
                 time,
             };
-            let work = save(engine, peers, &restic, &tags, files, images, layout);
+            let work = save(engine, peers, &restic, &tags, files, images);
             let saved = until_closed(stream, work).await;
             drop(leases);
             saved
@@ -158,7 +157,6 @@ async fn save(
     tags: &Tags,
     files: Vec<u8>,
     images: Vec<String>,
-    layout: Layout,
 ) -> Result<Part> {
     let (mut leases, mut missing) = (Vec::new(), Vec::new());
     for image in images {
@@ -186,14 +184,7 @@ async fn save(
     let ids: Vec<String> = leases.iter().map(|image| image.id.to_string()).collect();
 
     let _turn = SAVES.acquire().await?;
-    let backup = match layout {
-        Layout::SeparateBlobs => {
-            Box::pin(save_separately(engine, restic, tags, files, &ids)).await?
-        }
-        Layout::SingleArchive => {
-            Box::pin(save_as_stream(engine, restic, tags, &files, &ids)).await?
-        }
-    };
+    let backup = Box::pin(save_separately(engine, restic, tags, files, &ids)).await?;
 
     Ok(Part::Saved {
         id: backup.id,
@@ -225,27 +216,6 @@ async fn save_separately(
     Ok(restic
         .backup_archive((ARCHIVE, archive), blobs, tags)
         .await?)
-}
-
-async fn save_as_stream(
-    engine: &Engine,
-    restic: &Restic,
-    tags: &Tags,
-    files: &[u8],
-    images: &[String],
-) -> Result<Backup> {
-    // After an error, the pipe stays open until restic has been stopped. Otherwise restic would
-    // store the truncated archive as a complete backup.
-    let (mut writer, reader) = duplex(PIPE_BYTES);
-    let write = async {
-        writer.write_all(files).await?;
-        engine.images().save(images, &mut writer).await?;
-        Ok::<(), Failed>(writer.shutdown().await?)
-    };
-
-    let upload = restic.backup_stream(ARCHIVE, tags, reader);
-    let (backup, ()) = tokio::try_join!(upload.err_into::<Failed>(), write)?;
-    Ok(backup)
 }
 
 /// Writes an archive to `pipe`, and closes the pipe only if the archive is complete.

@@ -200,16 +200,16 @@ mod tests {
         let mut file = Vec::new();
         append(&mut file, PLACE, 2, &"ab", &sealer(), [9; 12]).expect("encodes");
         mark_last(&mut file, 5);
-        let mut golden = vec![32, 0, 0, 0, 37, 212, 155, 156, 2, 0, 0, 0, 0, 0, 0, 128];
+        let mut golden = vec![32, 0, 0, 0, 87, 45, 101, 181, 2, 0, 0, 0, 0, 0, 0, 128];
         golden.extend([9; 12]);
-        golden.extend([38, 135, 229, 246]);
+        golden.extend([33, 135, 229, 246]);
         golden.extend([
-            239, 225, 25, 82, 234, 82, 93, 81, 0, 84, 175, 175, 67, 89, 255, 92,
+            167, 113, 156, 23, 25, 149, 203, 220, 74, 161, 145, 66, 237, 5, 28, 155,
         ]);
         assert_eq!(file, golden);
         let frame = parse(&file, 5).expect("is intact").expect("is there");
         let opened = frame.open(&sealer(), PLACE).expect("it is ours");
-        assert_eq!(opened, [1, 2, b'a', b'b']);
+        assert_eq!(opened, [6, 2, b'a', b'b']);
         assert!(frame.last_of_batch && frame.batch == 2 && frame.size == 48);
         let elsewhere = Location {
             offset: 88,

@@ -5,6 +5,8 @@
 
 use std::fmt;
 
+use crate::{format::FeatureLevel, object::NodeDescription};
+
 /// The oldest release whose nodes and clients are accepted.
 pub const FLOOR: Release = Release { major: 0, minor: 6 };
 
@@ -42,7 +44,8 @@ impl fmt::Display for Release {
 pub enum Unsupported {
     #[error(
         "node {hostname} runs a release before {FLOOR}, which this cluster does not accept: \
-         install Shoal {FLOOR} or later on it"
+         install Shoal {} on it",
+        env!("CARGO_PKG_VERSION")
     )]
     Node { hostname: String },
     #[error(
@@ -55,6 +58,18 @@ pub enum Unsupported {
          to {FLOOR} with the client of that release, and then with this one"
     )]
     Daemon,
+}
+
+impl NodeDescription {
+    /// Fails if the node's release is before [`FLOOR`]. Use the description that the node has just
+    /// sent, because the stored one may precede its upgrade.
+    pub fn check_release(&self) -> Result<(), Unsupported> {
+        if self.extensions.feature_level >= FeatureLevel::FLOOR {
+            return Ok(());
+        }
+        let hostname = self.hostname.clone();
+        Err(Unsupported::Node { hostname })
+    }
 }
 
 #[cfg(test)]

@@ -59,7 +59,7 @@ const REST: Duration = Duration::from_mins(4);
 /// The nodes and workloads of a run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Scenario {
-    /// Stateless services, on nodes with the feature level of release 0.2.0.
+    /// Stateless services, on nodes with the feature level of the previous release.
     Released,
     /// Stateless services, on nodes with the current feature level.
     Stateless,

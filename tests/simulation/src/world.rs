@@ -228,7 +228,7 @@ impl World {
         let mut rng = StdRng::seed_from_u64(seed);
         let scenario = Scenario::of(seed, options);
         let level = match scenario {
-            Scenario::Released => FeatureLevel::BASE,
+            Scenario::Released => FeatureLevel::FLOOR,
             _current => FeatureLevel::CURRENT,
         };
         let mut state = State::default();

@@ -9,7 +9,6 @@ use std::{
 use shoal_raft_store::{State, StoredObject};
 use shoal_types::{
     Timestamp,
-    format::FeatureLevel,
     object::{
         AnyNamed, PROJECT_BACKUP, kind,
         project::{Action, Activity, Verdict},
@@ -58,12 +57,12 @@ pub(super) fn of_stack<'a>(state: &'a State, stack: &str) -> Option<Subject<'a>>
 
 /// Returns the project that a volume is saved with.
 pub(super) fn owner(state: &State, volume: &str) -> Option<String> {
-    sets::project_of(state, volume).filter(|stack| is_supported(state, stack))
+    sets::project_of(state, volume).filter(|stack| is_supported(stack))
 }
 
 /// A label can have any value, but the name becomes part of a path and of a tag.
-fn is_supported(state: &State, stack: &str) -> bool {
-    check_stack_name(stack).is_ok() && state.supports(FeatureLevel::CHANGES)
+fn is_supported(stack: &str) -> bool {
+    check_stack_name(stack).is_ok()
 }
 
 pub(super) fn all(state: &State) -> impl Iterator<Item = Subject<'_>> {
@@ -79,7 +78,7 @@ pub(super) fn subject<'a>(state: &'a State, stack: &str, base: Subject<'a>) -> O
     // A partly restored project stays, so that its runs fail with that reason.
     let is_removed =
         activity::of_records(state, stack).any(|own| matches!(own, Activity::Removing { .. }));
-    if !is_supported(state, stack) || state.fork_of(stack).is_some() || is_removed {
+    if !is_supported(stack) || state.fork_of(stack).is_some() || is_removed {
         return None;
     }
 

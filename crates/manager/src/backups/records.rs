@@ -3,7 +3,6 @@
 use shoal_raft_store::{Change, ProposeError, Rejection, State, Store};
 use shoal_types::{
     Id, Timestamp,
-    format::FeatureLevel,
     object::{BackupConfig, BackupFailure, BackupRecord, BackupState, LastBackup, Shrinkage},
     wire::backup::{Failure, FailureKind},
 };
@@ -144,8 +143,7 @@ pub(super) fn edited(
 
 /// Returns the loss of size that a volume's `new` backup starts or continues.
 fn shrinkage(state: &State, name: &str, new: &LastBackup) -> Option<Shrinkage> {
-    let subject = subject::named(state, name)
-        .filter(|own| own.volume.is_some() && state.supports(FeatureLevel::CHANGES))?;
+    let subject = subject::named(state, name).filter(|own| own.volume.is_some())?;
     let sudden = subject.last().map(|last| Shrinkage {
         before: last.clone(),
         at: new.started_at,

@@ -6,7 +6,6 @@ use shoal_raft_store::{Change, State};
 use shoal_transport::clock;
 use shoal_types::{
     Timestamp,
-    format::FeatureLevel,
     object::{BackupRecord, CLUSTER_BACKUP},
     wire::backup::Backup,
 };
@@ -24,8 +23,9 @@ const SILENCE: Duration = Duration::from_mins(90);
 pub(super) async fn watch(worker: Worker<'_>) {
     let started_runs = |state: &State| {
         let record = &state.backup_record(CLUSTER_BACKUP)?.body;
-        let is_due = record.is_created && state.supports(FeatureLevel::CHANGES);
-        is_due.then_some(record.ended_runs + u64::from(record.run.is_some()))
+        record
+            .is_created
+            .then_some(record.ended_runs + u64::from(record.run.is_some()))
     };
 
     let mut states = worker.control.watch();

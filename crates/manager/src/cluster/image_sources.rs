@@ -4,7 +4,6 @@ use rand::{Rng, seq::SliceRandom as _};
 use shoal_raft_store::State;
 use shoal_types::{
     NodeId,
-    format::FeatureLevel,
     image::digest_of,
     object::{Node, NodeState},
     project_files,
@@ -126,9 +125,6 @@ pub(super) fn sources(
 
 /// Returns the manager that pulls a registry's image for all nodes with the platform of `caller`.
 fn puller<'a>(state: &'a State, caller: NodeId, digest: &str) -> Option<&'a Node> {
-    if !state.supports(FeatureLevel::DATA) {
-        return None;
-    }
     let platform = &state.node(&caller)?.description.platform;
     let managers = state.nodes().filter(|node| {
         node.manager.is_some()
@@ -168,7 +164,6 @@ mod tests {
     fn cluster(edit_node: impl Fn(u32, &mut Node), edit_task: impl FnOnce(&mut Task)) -> State {
         let nodes = (1..=6).map(|n| {
             let mut node = testing::node(n);
-            node.description.extensions.feature_level = FeatureLevel::DATA;
             node.manager = (n <= 3).then(|| ManagerStatus {
                 raft: RaftId(n.into()),
                 addr: format!("10.0.0.{n}:2377"),
@@ -245,10 +240,6 @@ mod tests {
             };
             assert_eq!(routes(&state, n, &registry), expected);
         }
-        let old = |_: u32, node: &mut Node| {
-            node.description.extensions.feature_level = FeatureLevel::BASE;
-        };
-        assert!(routes(&cluster(old, |_| {}), 6, &registry).is_empty());
     }
 
     #[test]

@@ -90,6 +90,8 @@ enum JoinError {
     NoCluster,
     #[error("{}", shoal_types::wire::INVALID_JOIN_TOKEN)]
     Token,
+    #[error(transparent)]
+    Release(#[from] shoal_types::release::Unsupported),
     #[error(
         "the clocks of this node ({}) and of the swarm ({}) are {minutes} minutes apart; synchronise them, for example \
          with an NTP client, and join again",
@@ -136,6 +138,7 @@ fn check_join(
 ) -> Result<Role, JoinError> {
     let cluster = state.cluster().ok_or(JoinError::NoCluster)?;
     let role = role_of(&cluster.trust, &request.secret).ok_or(JoinError::Token)?;
+    request.description.check_release()?;
     let difference = now.since(request.now).max(request.now.since(now));
     if difference > MAX_CLOCK_DIFFERENCE {
         return Err(JoinError::Clocks {

@@ -7,10 +7,7 @@ use std::{
 
 use shoal_raft_store::State;
 use shoal_transport::{cluster, stream::Stream};
-use shoal_types::{
-    format::FeatureLevel,
-    nat::{NatCheck, Translation},
-};
+use shoal_types::nat::{NatCheck, Translation};
 use tokio::{net::UdpSocket, sync::Semaphore, time::sleep};
 
 use super::{
@@ -60,7 +57,7 @@ fn translation(state: &State, check: &NatCheck, outside: IpAddr) -> Option<Trans
         addr.is_some_and(|addr: SocketAddr| Some(addr.ip()) == node.description.data_addr)
     });
     let port = cluster.data_path_port;
-    (shares_path && state.supports(FeatureLevel::CHANGES)).then_some(Translation {
+    shares_path.then_some(Translation {
         outside,
         ports: [port, port.saturating_add(1)],
     })

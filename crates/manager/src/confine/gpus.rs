@@ -3,7 +3,6 @@
 use shoal_raft_store::State;
 use shoal_types::{
     Allow,
-    format::FeatureLevel,
     spec::{GenericResource, TaskSpec},
 };
 
@@ -33,7 +32,7 @@ impl Confinement<'_> {
             .nodes()
             .flat_map(|node| &node.description.resources.generic)
             .any(GenericResource::is_gpu);
-        let gives_devices = (state.supports(FeatureLevel::HOSTING) && !are_declared)
+        let gives_devices = !are_declared
             || state
                 .nodes()
                 .any(|node| !node.description.extensions.cdi_devices.is_empty());

@@ -1,10 +1,7 @@
 //! Validates the autoscaling settings of a service against the rest of its spec.
 
 use shoal_raft_store::State;
-use shoal_types::{
-    format::FeatureLevel,
-    spec::{Autoscale, ServiceMode, ServiceSpec, TaskSpec},
-};
+use shoal_types::spec::{Autoscale, ServiceMode, ServiceSpec, TaskSpec};
 
 use super::error::ControlError;
 use crate::volumes::claims_volumes;
@@ -13,7 +10,6 @@ pub(super) fn validate(state: &State, spec: &ServiceSpec) -> Result<(), ControlE
     let Some(settings) = &spec.extensions.autoscale else {
         return Ok(());
     };
-    state.admit(FeatureLevel::OPERATIONS)?;
     let mut routes = spec.extensions.routes.iter();
     let problem = if !matches!(spec.mode, ServiceMode::Replicated { .. }) {
         "only replicated services can be autoscaled"

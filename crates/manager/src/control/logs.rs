@@ -16,7 +16,6 @@ use futures_util::{
 use shoal_transport::{session, stream::Stream};
 use shoal_types::{
     NodeId, TaskId, Timestamp,
-    format::FeatureLevel,
     object::{Node, NodeState, kind},
     text::error_chain,
     wire::{FoundLine, LogSearch, Open, SearchFrame},
@@ -213,9 +212,6 @@ impl Source {
     async fn open(&mut self, control: &Control, query: &LogSearch) -> Option<Vec<String>> {
         if self.node.status.state == NodeState::Down {
             return self.fail("it is down; start it, or remove it with shoal node rm");
-        }
-        if self.node.description.extensions.feature_level < FeatureLevel::WORKFLOWS {
-            return self.fail("its release cannot search logs; upgrade it");
         }
 
         let open = Open::SearchLogs(Box::new(LogSearch {

@@ -1,12 +1,12 @@
 //! Requests that create and remove networks.
 
-use std::{net::Ipv4Addr, sync::Arc};
+use std::net::Ipv4Addr;
 
 use rand::{RngExt, rng};
 use shoal_raft_store::{Applied, Change, ProposeError, Rejection, State};
 use shoal_types::{
     NetworkId,
-    object::{Cluster, Kind, Meta, Network, Node},
+    object::{Cluster, Kind, Meta, Network},
     spec::{Ipv4Net, NetworkSpec},
 };
 
@@ -19,10 +19,6 @@ use crate::allocate::{self, Claim};
 
 /// The maximum number of attempts to choose a subnet and VXLAN id, which another network may take concurrently.
 const ATTEMPTS: usize = 16;
-
-/// The version of the first release. That release cannot read [`Change::RemoveIngress`] and does not support encrypted
-/// networks. It reports no feature level, so its nodes are recognized by their version.
-const FIRST_RELEASE: &str = "0.1.0";
 
 impl Control {
     /// Creates a network. Without a subnet in `spec`, one is allocated from the cluster's pools.
@@ -69,12 +65,8 @@ impl Control {
                 });
             }
         }
-        // Release 0.1.0 marked a cluster's first ingress network as predefined.
+        // The oldest clusters have marked their first ingress network as predefined.
         let is_first = network.is_some_and(|network| network.spec.ingress && network.predefined);
-        if is_first {
-            let is_manager = |node: &Node| node.manager.is_some();
-            check_upgraded(&state, is_manager, "remove the ingress network")?;
-        }
         self.propose(if is_first {
             Change::RemoveIngress { id }
         } else {
@@ -100,31 +92,8 @@ fn checked_network(
     id: NetworkId,
     spec: NetworkSpec,
 ) -> Result<Network, ControlError> {
-    if spec.is_encrypted() {
-        check_upgraded(state, |_node| true, "encrypt networks")?;
-    }
-    if !spec.set_aside.is_empty() {
-        check_upgraded(state, |_node| true, "reserve auxiliary addresses")?;
-    }
     validate::network(state, &spec)?;
     new_network(state, claims, id, spec)
-}
-
-/// Fails if an affected node still runs [`FIRST_RELEASE`].
-fn check_upgraded(
-    state: &State,
-    is_affected: impl Fn(&Node) -> bool,
-    action: &str,
-) -> Result<(), ControlError> {
-    let is_old =
-        |node: &&Arc<Node>| node.description.engine_version == FIRST_RELEASE && is_affected(node);
-    let Some(node) = state.nodes().find(is_old) else {
-        return Ok(());
-    };
-    let host = &node.description.hostname;
-    Err(ControlError::precondition(format!(
-        "node {host} runs release {FIRST_RELEASE}, which cannot {action}: upgrade it first"
-    )))
 }
 
 /// Returns the network for `spec`, with its subnet, gateway and VXLAN id allocated.

@@ -59,7 +59,7 @@ impl Control {
         &self,
         request: &RestoreRequest,
     ) -> Result<RestorePlan, ControlError> {
-        let (state, name) = (self.storage_state().await?, &request.target);
+        let (state, name) = (self.state().await?, &request.target);
         check(&state, request)?;
         if let Some(volume) = state.volume(name) {
             lifecycle::check(&state, volume, Action::Restore, clock::now())?;

@@ -6,7 +6,6 @@ use shoal_raft_store::State;
 use shoal_transport::clock;
 use shoal_types::{
     ServiceId,
-    format::FeatureLevel,
     object::{AnyNamed, Secret, kind},
     spec::{Route, ServiceMode, ServiceSpec},
     text::error_chain,
@@ -35,7 +34,6 @@ pub(super) fn validate(state: &State, id: Option<ServiceId>, spec: &ServiceSpec)
     let stored = id.and_then(|id| state.service(&id));
     let stored = stored.map_or(&[][..], |service| &service.spec.extensions.routes);
     if let Some(last) = routes.last() {
-        state.admit(FeatureLevel::ROUTES)?;
         if routes.len() > Route::MAX_PER_SERVICE {
             return Err(invalid(
                 last,
@@ -77,9 +75,6 @@ pub(super) fn validate(state: &State, id: Option<ServiceId>, spec: &ServiceSpec)
         };
         if let Some(problem) = problem {
             return Err(invalid(route, problem));
-        }
-        if route.level() > FeatureLevel::ROUTES {
-            state.admit(route.level())?;
         }
         // A certificate that has expired must not block other updates of its service.
         if stored.contains(route) {

@@ -1,11 +1,8 @@
 //! Requests that create, list and remove the snapshots of a volume. Only the nodes record them.
 
-use std::sync::Arc;
-
 use shoal_raft_store::State;
 use shoal_types::{
     NodeId,
-    format::FeatureLevel,
     object::Kind,
     wire::{SnapshotKind, SnapshotRequest, VolumeSnapshot, check_snapshot_name},
 };
@@ -48,7 +45,7 @@ impl Snapshots {
 
 impl Control {
     pub async fn volume_snapshots(&self, name: &str) -> Result<Snapshots, ControlError> {
-        let state = self.storage_state().await?;
+        let state = self.state().await?;
         if state.volume(name).is_none() && snapshot_nodes(&state, name).is_empty() {
             return Err(ControlError::not_found(Kind::Volume, name));
         }
@@ -129,7 +126,7 @@ impl Control {
         snapshot: String,
         stack: Option<&str>,
     ) -> Result<Snapshots, ControlError> {
-        let state = self.storage_state().await?;
+        let state = self.state().await?;
         let Some((volume, home)) = state.volume(name).and_then(|v| Some((v, v.body.home?))) else {
             return Ok(Snapshots::default());
         };
@@ -191,13 +188,6 @@ impl Control {
             .into_iter()
             .map(|snapshot| (node, snapshot))
             .collect())
-    }
-
-    /// Returns the state, if all nodes understand requests about snapshots.
-    pub(super) async fn storage_state(&self) -> Result<Arc<State>, ControlError> {
-        let state = self.state().await?;
-        state.admit(FeatureLevel::STORAGE)?;
-        Ok(state)
     }
 }
 

@@ -5,7 +5,6 @@ use std::{sync::Arc, time::Duration};
 use futures_util::{StreamExt, future::BoxFuture, stream};
 use shoal_transport::session;
 use shoal_types::{
-    format::FeatureLevel,
     object::{Node, NodeState},
     wire::{Open, TrafficTotals},
 };
@@ -59,9 +58,7 @@ impl Control {
     }
 
     async fn read_router(&self, node: Arc<Node>) -> Reading {
-        if node.status.state == NodeState::Down
-            || node.description.extensions.feature_level < FeatureLevel::WORKFLOWS
-        {
+        if node.status.state == NodeState::Down {
             return (node, None);
         }
 

@@ -6,7 +6,6 @@ use futures_util::{StreamExt, future::BoxFuture, stream};
 use shoal_transport::session;
 use shoal_types::{
     ContainerId, NodeId, ServiceId,
-    format::FeatureLevel,
     object::{Node, NodeState},
     wire::{History, Open, Period},
 };
@@ -62,10 +61,8 @@ impl Control {
 
     /// Returns the node's host name, and its answer to `open` if it sends one.
     async fn node_history(&self, node: &Node, open: Open) -> (String, Option<History>) {
-        let can_answer = node.status.state != NodeState::Down
-            && node.description.extensions.feature_level >= FeatureLevel::OPERATIONS;
         let hostname = node.description.hostname.clone();
-        if !can_answer {
+        if node.status.state == NodeState::Down {
             return (hostname, None);
         }
         let ask = async {

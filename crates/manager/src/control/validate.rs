@@ -8,11 +8,10 @@ use shoal_raft_store::State;
 use shoal_transport::codec;
 use shoal_types::{
     ServiceId,
-    format::FeatureLevel,
     object::{Kind, Node},
     spec::{
-        ContainerOptions, ContainerSpec, FileReference, MAX_DNS_NAME, NetworkSpec, Protect,
-        PublishMode, ServiceMode, ServiceSpec, check_name_in, stack_of,
+        ContainerOptions, ContainerSpec, FileReference, NetworkSpec, PublishMode, ServiceMode,
+        ServiceSpec, check_name_in, stack_of,
     },
     template::{MAX_INSERTED_BYTES, label_bytes},
 };
@@ -31,7 +30,7 @@ type Checked = Result<(), ControlError>;
 
 /// Validates the spec of service `id`, or of a new service.
 pub(crate) fn service(state: &State, id: Option<ServiceId>, spec: &ServiceSpec) -> Checked {
-    object_name(state, stack_of(&spec.labels), &spec.name)?;
+    object_name(stack_of(&spec.labels), &spec.name)?;
     if let Some(stack) = stack_of(&spec.labels) {
         crate::projects::stacks::check_free(state, stack)?;
     }
@@ -39,9 +38,6 @@ pub(crate) fn service(state: &State, id: Option<ServiceId>, spec: &ServiceSpec) 
     mode(spec.mode)?;
     constraints(state, id, spec)?;
     container(&spec.task.container)?;
-    if spec.task.updates_files() {
-        state.admit(shoal_types::format::FeatureLevel::CHANGES)?;
-    }
     crate::projects::stacks::sealing::check_service(state, spec)?;
     crate::projects::stacks::check_separation(state, spec)?;
     crate::projects::deployments::data::check_aliases(state, spec)?;
@@ -52,10 +48,6 @@ pub(crate) fn service(state: &State, id: Option<ServiceId>, spec: &ServiceSpec) 
     crate::variables::validate(state, id, spec)?;
     port_conflicts(state, id, spec)?;
     autoscale::validate(state, spec)?;
-    let mut mounts = spec.task.container.mounts.iter();
-    if mounts.any(|mount| Protect::has_newer_value(&mount.kind)) {
-        state.admit(FeatureLevel::CHANGES)?;
-    }
     super::protect::validate(state, id, spec)?;
     routes::validate(state, id, spec)
 }
@@ -269,21 +261,12 @@ fn port_conflicts(state: &State, id: Option<ServiceId>, spec: &ServiceSpec) -> C
     Ok(())
 }
 
-fn object_name(state: &State, stack: Option<&str>, name: &str) -> Checked {
-    let invalid = |message| ControlError::invalid("Name", message);
-    check_name_in(stack, name).map_err(|error| invalid(error.to_string()))?;
-
-    // An older leader would refuse every update of the object.
-    if name.len() > MAX_DNS_NAME && !state.supports(FeatureLevel::CHANGES) {
-        return Err(invalid(format!(
-            "{name} has more than {MAX_DNS_NAME} characters: upgrade all nodes, or shorten the stack's name with --project-name"
-        )));
-    }
-    Ok(())
+fn object_name(stack: Option<&str>, name: &str) -> Checked {
+    check_name_in(stack, name).map_err(|error| ControlError::invalid("Name", error.to_string()))
 }
 
 pub(super) fn network(state: &State, spec: &NetworkSpec) -> Checked {
-    object_name(state, stack_of(&spec.labels), &spec.name)?;
+    object_name(stack_of(&spec.labels), &spec.name)?;
     crate::projects::stacks::sealing::check_network(state, spec)?;
 
     let is_lan = spec.extensions.lan.is_some();

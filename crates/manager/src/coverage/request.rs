@@ -8,7 +8,6 @@ use std::{
 use shoal_raft_store::{Change, State};
 use shoal_types::{
     coverage::{BackupRule, Selector},
-    format::FeatureLevel,
     host_path,
     object::Cluster,
     spec::{MountKind, stack_of},
@@ -25,7 +24,6 @@ pub(crate) fn set_rules(
     names: &[String],
     is_included: Option<bool>,
 ) -> Result<Change, ControlError> {
-    state.admit(FeatureLevel::CHANGES)?;
     let invalid = |message: String| ControlError::invalid("Names", message);
     if !(1..=MAX_RULES).contains(&names.len()) {
         return Err(invalid(format!("expected 1 to {MAX_RULES} names")));

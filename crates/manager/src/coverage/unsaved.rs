@@ -9,7 +9,6 @@ use std::{
 use shoal_raft_store::State;
 use shoal_types::{
     coverage::Selector,
-    format::FeatureLevel,
     host_path,
     object::{Node, Service, VolumeCopy},
     spec::{Mount, MountKind, ServiceMode, stack_of},
@@ -71,12 +70,11 @@ impl fmt::Display for Unsaved {
     }
 }
 
-/// Returns whether `status` and plans name unsaved data. Older nodes cannot store an exclusion.
+/// Returns whether `status` and plans name unsaved data.
 pub(crate) fn is_reported(state: &State) -> bool {
     state
         .backup_config()
         .is_some_and(|config| config.body.is_enabled)
-        && state.supports(FeatureLevel::CHANGES)
 }
 
 pub(crate) fn all(state: &State) -> BTreeSet<Unsaved> {
@@ -230,9 +228,7 @@ fn of_path(state: &State, service: &Service, path: &Path) -> Option<Reason> {
         return None;
     }
 
-    let is_saved = state.supports(FeatureLevel::CHANGES)
-        && directories::outermost(state, service, path).is_some();
-    if !is_saved {
+    if directories::outermost(state, service, path).is_none() {
         return Some(Reason::HostPath);
     }
     if directories::all(state)

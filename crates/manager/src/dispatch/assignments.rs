@@ -9,7 +9,6 @@ use shoal_raft_store::State;
 use shoal_types::{
     Generation, Id, NetworkId, NodeId, TaskId, TaskState,
     extension::AssignmentsExtensions,
-    format::FeatureLevel,
     object::{Named, NamedKind, Network, Node, NodeState, Task},
     spec::{FileReference, PortAddress, Role},
     wire::{Assignments, DataPeer, ManagerPeer, NetworkAssignment, RouterAssignment},
@@ -49,10 +48,9 @@ struct NodeList {
     managers: Vec<ManagerPeer>,
     /// Includes nodes that are down, because their containers and connections may outlive their daemon.
     peers: Vec<DataPeer>,
-    all_proxy_ipv6: bool,
     behind_nat: BTreeSet<std::net::IpAddr>,
-    /// The tasks that do not answer some router, or `None` if a node is too old to probe them.
-    silent_tasks: Option<BTreeSet<TaskId>>,
+    /// The tasks that do not answer some router.
+    silent_tasks: BTreeSet<TaskId>,
 }
 
 impl NodeList {
@@ -69,22 +67,17 @@ impl NodeList {
             managers: managers(state),
             peers: state.nodes().filter_map(peer).collect(),
             behind_nat: state.nodes().filter_map(|node| node.lan_addr()).collect(),
-            all_proxy_ipv6: state.supports(FeatureLevel::NETWORKS),
-            silent_tasks: state
-                .supports(FeatureLevel::CHANGES)
-                .then(|| silent_tasks(state).map(|(task, _)| task).collect()),
+            silent_tasks: silent_tasks(state).map(|(task, _)| task).collect(),
         }
     }
 
     fn silent_among(&self, tasks: &[Arc<Task>]) -> Option<BTreeSet<TaskId>> {
         let has_routes = tasks.iter().any(|task| !task.extensions.routes.is_empty());
-        let silent = self.silent_tasks.as_ref().filter(|_| has_routes)?;
         let ids = tasks.iter().map(|task| task.id);
-        Some(ids.filter(|id| silent.contains(id)).collect())
+        has_routes.then(|| ids.filter(|id| self.silent_tasks.contains(id)).collect())
     }
 
-    /// Returns the data path addresses of the nodes other than `node`. Keys are sent only `with_keys`, because release 0.1.0
-    /// cannot read them.
+    /// Returns the data path addresses of the nodes other than `node`. Keys are sent only `with_keys`.
     fn peers_of(&self, node: NodeId, with_keys: bool) -> Vec<DataPeer> {
         let mut peers = self.peers.clone();
         peers.retain(|peer| peer.node != node);
@@ -234,9 +227,7 @@ pub fn assignments_with(shared: &mut SharedParts, state: &State, node: NodeId) -
     extensions.port_addresses.clone_from(addresses);
     let are_any_encrypted =
         state.encrypts_traffic() || networks.values().any(|network| network.spec.is_encrypted());
-    if let Some(own) = own
-        && own.description.extensions.feature_level >= FeatureLevel::DATA
-    {
+    if let Some(own) = own {
         let plan = shared.images.get_or_insert_with(|| ImagePlan::new(state));
         extensions.images = plan.roles(state, own, &tasks);
         let private = shared
@@ -247,10 +238,8 @@ pub fn assignments_with(shared: &mut SharedParts, state: &State, node: NodeId) -
     let networks = networks.into_values();
     let networks = networks.map(|network| shared.get(state, network)).collect();
     let nodes = shared.nodes.get_or_insert_with(|| NodeList::new(state));
-    if state.feature_level() >= FeatureLevel::STORAGE {
-        extensions.replicated = crate::volumes::replicas::replicated_volumes(state, node);
-    }
-    if own.is_some_and(|own| own.description.extensions.feature_level >= FeatureLevel::CHANGES) {
+    extensions.replicated = crate::volumes::replicas::replicated_volumes(state, node);
+    if own.is_some() {
         extensions.directories = crate::volumes::directories::assigned(state, node);
         extensions.log_limit = state
             .cluster()
@@ -263,12 +252,10 @@ pub fn assignments_with(shared: &mut SharedParts, state: &State, node: NodeId) -
             .is_some_and(|config| config.body.is_enabled);
     }
     // A manager decides from its own state.
-    if let Some(own) = own.filter(|own| !own.is_manager())
-        && own.description.extensions.feature_level >= FeatureLevel::GUARDS
-    {
+    if let Some(own) = own.filter(|own| !own.is_manager()) {
         extensions.needed_volumes = crate::volumes::needs::obstacles_on(state, own);
     }
-    extensions.all_nodes_proxy_ipv6 = nodes.all_proxy_ipv6;
+    extensions.all_nodes_proxy_ipv6 = true;
     extensions.silent_tasks = nodes.silent_among(&tasks);
     extensions.behind_nat.clone_from(&nodes.behind_nat);
     extensions.is_drill = state.is_drill();

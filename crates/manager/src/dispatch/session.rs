@@ -13,7 +13,6 @@ use shoal_raft_store::{State, Store};
 use shoal_transport::session::{self, ReceiveError, Receiver, SendError, Sender};
 use shoal_types::{
     Generation, NodeId,
-    format::FeatureLevel,
     object::{Config, NodeDescription, NodeState, Secret, Task},
     spec::{PortConfig, PublishMode},
     wire::{
@@ -91,12 +90,12 @@ where
 {
     let (mut to_agent, mut from_agent) = session::open(stream);
     match welcome(store, hub, caller, &mut to_agent, &mut from_agent).await {
-        Ok((session, period, level)) => {
+        Ok((session, period)) => {
             // The first half to finish ends the session. The other is dropped with its stream, so no partial message is
             // ever processed.
             let end = tokio::select! {
                 end = receive_messages(hub, &session, from_agent) => end,
-                end = send_messages(store, hub, &session, period, level, to_agent) => end,
+                end = send_messages(store, hub, &session, period, to_agent) => end,
                 () = session.ended.cancelled() => SessionEnd::Superseded,
             };
             hub.sessions.close(&session);
@@ -119,14 +118,14 @@ where
     }
 }
 
-/// Admits the agent. Returns its session, the heartbeat period, and the agent's feature level.
+/// Admits the agent. Returns its session and the heartbeat period.
 async fn welcome<S: AsyncRead + AsyncWrite>(
     store: &Store,
     hub: &Hub,
     caller: Caller,
     to_agent: &mut ToAgent<S>,
     from_agent: &mut FromAgent<S>,
-) -> Result<(Arc<Session>, Duration, FeatureLevel), SessionEnd> {
+) -> Result<(Arc<Session>, Duration), SessionEnd> {
     let hello = timeout(HELLO_TIMEOUT, from_agent.receive())
         .await
         .map_err(|_elapsed| SessionEnd::NoHello)??;
@@ -158,7 +157,6 @@ async fn welcome<S: AsyncRead + AsyncWrite>(
     let state = store.state();
     let known = state.node(&node);
     let was_down = known.is_some_and(|known| known.status.state == NodeState::Down);
-    let level = description.extensions.feature_level;
     hub.note_boot(
         &state,
         node,
@@ -202,16 +200,10 @@ async fn welcome<S: AsyncRead + AsyncWrite>(
         .ok_or(SessionEnd::Superseded)?;
     let period = hub.sessions.heartbeat_period(&store.state());
     to_agent.send(&welcome_for(period)).await?;
-    if level >= FeatureLevel::DATA {
-        to_agent.send(&ManagerMessage::ServesImages).await?;
-    }
-    if level >= FeatureLevel::OPERATIONS {
-        to_agent.send(&ManagerMessage::WantsUsage).await?;
-    }
-    if level >= FeatureLevel::WORKFLOWS {
-        to_agent.send(&ManagerMessage::WantsTraffic).await?;
-    }
-    Ok((session, period, level))
+    to_agent.send(&ManagerMessage::ServesImages).await?;
+    to_agent.send(&ManagerMessage::WantsUsage).await?;
+    to_agent.send(&ManagerMessage::WantsTraffic).await?;
+    Ok((session, period))
 }
 
 /// Ends the tasks that a reboot has cost `node`. If this fails, the node reports them as failed.
@@ -264,13 +256,18 @@ async fn must_lead(store: &Store, hub: &Hub) -> Result<(), SessionEnd> {
         .unwrap_or(Err(SessionEnd::Elsewhere { leader: None }))
 }
 
-/// Refuses a node that is not a member, or that was downgraded below the cluster's feature level.
+/// Refuses a node that is not a member, or whose release is too old for this one or for the cluster.
 fn check_node(
     state: &State,
     node: NodeId,
     description: &NodeDescription,
 ) -> Result<(), SessionEnd> {
     state.node(&node).ok_or(SessionEnd::Unknown { node })?;
+    description
+        .check_release()
+        .map_err(|old| SessionEnd::Refused {
+            reason: old.to_string(),
+        })?;
     let admitted = state.admit_node(node, description);
     admitted.map_err(|rejection| SessionEnd::Refused {
         reason: rejection.to_string(),
@@ -361,7 +358,6 @@ async fn send_messages<S: AsyncWrite>(
     hub: &Hub,
     session: &Arc<Session>,
     mut period: Duration,
-    level: FeatureLevel,
     mut to_agent: ToAgent<S>,
 ) -> SessionEnd {
     let mut states = store.watch();
@@ -398,14 +394,6 @@ async fn send_messages<S: AsyncWrite>(
                 messages.push(welcome_for(period));
             }
             let mut next = hub.assignments(&state, session.node);
-            // Right after a downgrade, the state still has the node's earlier description.
-            if level < FeatureLevel::DATA {
-                next.extensions.images.clear();
-            }
-            if level < FeatureLevel::HOSTING {
-                next.extensions.private_images.clear();
-            }
-            next.extensions.all_nodes_proxy_ipv6 &= level >= FeatureLevel::NETWORKS;
             let generation = next.generation;
             caught_up.mark_unchanged();
             if sent.is_some() || !session.was_down {

@@ -29,7 +29,6 @@ fn cluster(managers: u32, nodes: u32) -> State {
     let mut changes = testing::cluster_changes();
     changes.extend((0..nodes).map(|n| {
         let mut node = testing::node(n);
-        node.description.extensions.feature_level = FeatureLevel::DATA;
         if n >= managers {
             node.spec.role = Role::Worker;
         }
@@ -126,16 +125,6 @@ fn an_unchanged_image_keeps_its_origin() {
 }
 
 #[test]
-fn no_image_becomes_a_cluster_image_while_a_node_is_too_old() {
-    let mut state = cluster(1, 2);
-    describe(&mut state, node_id(1), |node| {
-        node.description.extensions.feature_level = FeatureLevel::BASE;
-    });
-    let holder = Some(node_id(0));
-    assert_eq!(origin(&state, None, "app:1@sha256:02", holder), None);
-}
-
-#[test]
 fn copies_are_restored_despite_lost_nodes_and_full_disks() {
     for seed in 0..200 {
         let mut rng = StdRng::seed_from_u64(seed);
@@ -184,7 +173,7 @@ fn managers_keep_the_images_that_a_config_lists() {
         .insert(shoal_types::image::KEEP_LABEL.to_owned(), list);
     apply(&mut state, vec![Change::create_named(record)]);
     let kept = roles(&state, node_id(0), &[]);
-    assert_eq!(kept["old:1@sha256:02"], ImageRole::Keep);
+    assert_eq!(kept["old:1@sha256:02"], ImageRole::Report);
     assert_eq!(kept[APP], ImageRole::Copy);
     assert!(!roles(&state, node_id(1), &[]).contains_key("old:1@sha256:02"));
 }

@@ -6,7 +6,6 @@
 use shoal_raft_store::{Change, State};
 use shoal_types::{
     Desired, NodeCause, NodeId, TaskState,
-    format::FeatureLevel,
     object::{NodeState, Task},
     spec::Availability,
 };
@@ -33,7 +32,6 @@ pub(super) fn may_return(view: &ServiceView<'_>, task: &Task) -> bool {
         && !view.is_evicted(task)
         && !view.is_away_from_group(task)
         && !volumes::has_lost_home(view.state, task)
-        && view.state.supports(FeatureLevel::CHANGES)
 }
 
 /// Returns the desired state that clients see. They take a running task that should run for an

@@ -12,9 +12,7 @@ use std::{
 
 use shoal_raft_store::State;
 use shoal_types::{
-    Desired, NodeId, TaskState, Timestamp,
-    format::FeatureLevel,
-    host_path,
+    Desired, NodeId, TaskState, Timestamp, host_path,
     object::{NodeState, Service, Task, UpdateState},
     spec::{MountKind, PublishMode, RestartCondition, ServiceSpec, stack_of},
 };
@@ -70,7 +68,6 @@ pub(crate) fn should_spread(state: &State, service: &Service) -> bool {
             .all(|port| port.mode != PublishMode::Host)
         && !has_data
         && membership(state, service).is_none()
-        && state.supports(FeatureLevel::CHANGES)
 }
 
 /// Returns whether a new task on another node can do the work of a running one, and beside it.

@@ -297,15 +297,14 @@ fn a_stop_first_update_replaces_one_slot_at_a_time_and_then_says_it_is_done() {
     scene.task(2, 2, 2, TaskState::Running);
     scene.pass_time(Duration::from_secs(1));
     scene.edit(|s| s.task.force_update = 1);
-    let actions = scene.step(10);
+    let actions = scene.step(11);
     assert_eq!(
         updating(&actions[0]),
         Some((UpdateState::Updating, "update in progress"))
     );
-    assert_eq!(
-        actions[1..],
-        [set(1, Desired::Shutdown), create(1, Desired::Ready)]
-    );
+    assert_eq!(actions[1..], [create(1, Desired::Ready)]);
+    scene.status(12, TaskState::Ready);
+    assert_eq!(scene.step(15), [set(1, Desired::Shutdown)]);
     assert!(
         scene.decide().actions.is_empty(),
         "the old task has not stopped yet"
@@ -317,10 +316,9 @@ fn a_stop_first_update_replaces_one_slot_at_a_time_and_then_says_it_is_done() {
         "the new one does not run yet"
     );
     scene.status(12, TaskState::Running);
-    assert_eq!(
-        scene.step(30),
-        [set(2, Desired::Shutdown), create(2, Desired::Ready)]
-    );
+    assert_eq!(scene.step(31), [create(2, Desired::Ready)]);
+    scene.status(31, TaskState::Ready);
+    assert_eq!(scene.step(35), [set(2, Desired::Shutdown)]);
     scene.status(2, TaskState::Shutdown);
     scene.step(40);
     scene.status(31, TaskState::Running);
@@ -363,7 +361,9 @@ fn failing_update(action: FailureAction) -> Scene {
     scene.task(2, 2, 2, TaskState::Running);
     scene.pass_time(Duration::from_secs(1));
     scene.edit(|s| s.task.force_update = 1);
-    scene.step(10);
+    scene.step(11);
+    scene.status(12, TaskState::Ready);
+    scene.step(15);
     scene.status(1, TaskState::Shutdown);
     scene.step(20);
     scene.status(12, TaskState::Failed);
@@ -381,14 +381,14 @@ fn a_failed_update_pauses_goes_on_or_rolls_back_as_asked() {
     scene.pass_time(Duration::from_mins(1));
     let actions = scene.decide().actions;
     assert!(
-        !actions.contains(&set(2, Desired::Shutdown)),
+        !actions.contains(&create(2, Desired::Ready)),
         "paused: {actions:?}"
     );
 
     let mut scene = failing_update(FailureAction::Continue);
     let actions = scene.step(30);
     assert!(
-        actions.contains(&set(2, Desired::Shutdown)),
+        actions.contains(&create(2, Desired::Ready)),
         "goes on: {actions:?}"
     );
 
@@ -403,7 +403,7 @@ fn a_failed_update_pauses_goes_on_or_rolls_back_as_asked() {
     assert_eq!(scene.service().spec_version, old_spec);
     let actions = scene.step(40);
     assert!(
-        !actions.contains(&set(2, Desired::Shutdown)),
+        !actions.contains(&create(2, Desired::Ready)),
         "it is up to date: {actions:?}"
     );
 }
@@ -623,7 +623,6 @@ proptest! {
         replicas in 0u64..6,
         tasks in proptest::collection::vec((1u64..8, 0u32..4, 0usize..14, 0usize..5), 0..14),
         start_first: bool,
-        prepares_first: bool,
         parallelism in 0u64..3,
     ) {
         use TaskState::*;
@@ -635,9 +634,6 @@ proptest! {
             Desired::Ready, Desired::Running, Desired::Running, Desired::Shutdown, Desired::Remove,
         ];
         let mut scene = Scene::replicas(3);
-        if prepares_first {
-            scene.apply(testing::upgrade_nodes(3));
-        }
         for (id, (slot, node, state, desired)) in (1..).zip(tasks) {
             let state = states[state];
             let node = match state { New | Pending => 0, _assigned => node.max(1) };

@@ -8,7 +8,6 @@ use std::{collections::BTreeSet, time::Duration};
 
 use shoal_types::{
     Desired, TaskState, Timestamp,
-    format::FeatureLevel,
     object::{Task, TaskSlot, UpdateState, UpdateStatus},
     spec::{Availability, FailureAction, RestartCondition, UpdateConfig, UpdateOrder},
 };
@@ -198,8 +197,7 @@ fn step(
 ) {
     let capacity = parallelism(view, config).saturating_sub(in_flight);
     let start_first = starts_first(view.state, view.service, config.order);
-    // An older leader would start a prepared successor beside its running predecessor.
-    let prepare_first = !start_first && view.state.supports(FeatureLevel::DATA);
+    let prepare_first = !start_first;
     dirty.retain(|slot| !restarted.contains(slot.at));
     dirty.sort_by_key(|slot| (slot.is_running(view), slot.at));
     for slot in dirty

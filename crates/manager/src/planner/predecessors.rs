@@ -12,7 +12,6 @@ use std::{
 use shoal_raft_store::State;
 use shoal_types::{
     Desired, NodeId, ServiceId, TaskId, TaskState, Timestamp,
-    format::FeatureLevel,
     object::{Service, Task, TaskSlot},
     spec::UpdateOrder,
 };
@@ -65,7 +64,7 @@ impl Predecessors {
 
     fn add(&mut self, state: &State, index: &mut NodeIndex, service: &Service, unplaced: &[&Task]) {
         let stops_first = update_order(state, service) == UpdateOrder::StopFirst;
-        let is_spread = service.replicas() > Some(1) && state.supports(FeatureLevel::CHANGES);
+        let is_spread = service.replicas() > Some(1);
 
         let mut placed: Vec<&Arc<Task>> = state.tasks_of(service.id).collect();
         placed.retain(|task| {
@@ -134,8 +133,7 @@ impl Predecessors {
 
 /// Marks the new tasks that restart a slot whose tasks have all ended.
 pub(super) fn mark_restarts(state: &State, service: &Service, new_tasks: &mut [Box<Task>]) {
-    // A restart must not raise the cluster's feature level, which would rule out a downgrade.
-    if service.spec.mode.is_job() || state.feature_level() < FeatureLevel::EXTENSIONS {
+    if service.spec.mode.is_job() {
         return;
     }
 

@@ -252,7 +252,6 @@ fn a_stop_first_update_keeps_the_spread_and_needs_no_spare_capacity() {
         let mut state = state(3);
         let node = |n| Change::CreateNode(Box::new(testing::node(n)));
         apply(&mut state, vec![node(2), node(3)]).expect("fits");
-        apply(&mut state, testing::upgrade_nodes(3)).expect("fits");
         for force_update in [1, 2] {
             let service = state.service(&testing::service_id(1)).unwrap().clone();
             let mut spec = service.spec.clone();

@@ -145,8 +145,7 @@ impl Planner {
                     .map_err(|reason| format!("{location}, which cannot run the task ({reason})"));
             }
 
-            let likely = volumes::likely_home(&draft.state, &service, task)
-                .or_else(|| volumes::directories::preferred_node(&draft.state, &service));
+            let likely = volumes::directories::preferred_node(&draft.state, &service);
             if likely.is_some_and(|node| self.place_on(task, node).is_ok()) {
                 return Ok(());
             }

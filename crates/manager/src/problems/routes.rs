@@ -5,7 +5,6 @@ use std::{collections::BTreeMap, time::Duration};
 use shoal_raft_store::State;
 use shoal_types::{
     Timestamp,
-    format::FeatureLevel,
     object::{Service, kind},
     spec::Route,
 };
@@ -27,28 +26,16 @@ const DELAY: Duration = Duration::from_secs(30);
 const DAY: Duration = Duration::from_hours(24);
 /// How long before its expiry a certificate from a secret is reported.
 const EXPIRY_WARNING: Duration = Duration::from_hours(14 * 24);
-/// Requests are failing if at least this share of them, and this many per second, get an error.
-const ERROR_SHARE: f32 = 0.9;
-const ERROR_RATE: f32 = 0.5;
-/// The newest measurements may include requests from this long ago.
-const SAMPLE_AGE: Duration = Duration::from_secs(20);
-/// How long failing requests are listed if no others follow.
-const ERROR_MEMORY: Duration = Duration::from_mins(5);
 
 pub(super) fn check(findings: &mut Findings<'_>) {
     let state = findings.state;
     // The services of a weighted route share a URL, and any route of a host can set its certificate.
     let mut urls: BTreeMap<String, (&Service, bool)> = BTreeMap::new();
     let mut hosts: BTreeMap<&str, (&Service, Option<&str>)> = BTreeMap::new();
-    let releases = state
-        .supports(FeatureLevel::WORKFLOWS)
-        .then(|| Releases::new(state));
+    let releases = Releases::new(state);
     for service in state.routed_services() {
         let service: &Service = service;
-        match &releases {
-            Some(releases) => responses::check(findings, releases, service),
-            None => check_rates(findings, service),
-        }
+        responses::check(findings, &releases, service);
         check_readiness(findings, service);
         let mut tasks = state.tasks_of(service.id);
         let answers = service.extensions.asleep
@@ -150,37 +137,6 @@ fn check_forward_auth(findings: &mut Findings<'_>, service: &Service, route: &Ro
             )
             .affects(service)
             .delay(DELAY);
-    }
-}
-
-/// Replaces [`responses::check`] while a node is too old to report more than its newest rates.
-fn check_rates(findings: &mut Findings<'_>, service: &Service) {
-    let (state, name, kind) = (
-        findings.state,
-        &service.spec.name,
-        ProblemKind::RequestsFailing,
-    );
-    let rates = findings.usage.requests(service.id);
-    let previous = findings.previous.get(&(kind, name.clone()));
-    let has_errors = rates.errors >= ERROR_SHARE * rates.requests;
-    let is_failing = match previous.map(|finding| finding.problem.since) {
-        None => has_errors && rates.errors >= ERROR_RATE,
-        Some(_) if rates.requests > 0.0 => has_errors,
-        Some(since) => findings.is_before(since.after(ERROR_MEMORY)),
-    };
-    if !is_failing {
-        return;
-    }
-
-    // Errors from before the start of the tasks say nothing about them.
-    let running = state
-        .tasks_of(service.id)
-        .filter(|task| is_running(state, task));
-    let oldest = running.map(|task| task.meta.updated_at).min();
-    if oldest.is_some_and(|since| !findings.is_before(since.after(SAMPLE_AGE))) {
-        let message = "answers its requests with a status of 500 or above. If a deployment caused \
-                       that, go back with shoal deploy --rollback";
-        findings.add_service(kind, service, message, format!("shoal service logs {name}"));
     }
 }
 

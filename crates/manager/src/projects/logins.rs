@@ -3,7 +3,6 @@
 use shoal_image_name::reference::Reference;
 use shoal_raft_store::Change;
 use shoal_types::{
-    format::FeatureLevel,
     object::{ForkPurpose, Sensitive},
     spec::{MountKind, ServiceSpec, stack_of},
 };
@@ -56,7 +55,6 @@ fn change(
     registry: &str,
     auth: Option<&str>,
 ) -> Result<Vec<Change>, ControlError> {
-    state.admit(FeatureLevel::LIFECYCLE)?;
     super::following::check_may_follow(state, stack)?;
 
     let mut logins = of(state, stack)

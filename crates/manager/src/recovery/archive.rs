@@ -10,7 +10,6 @@ use shoal_transport::{
 };
 use shoal_types::{
     NodeId,
-    format::FeatureLevel,
     object::{File, Point},
     wire::{
         Open,
@@ -38,16 +37,9 @@ pub(crate) async fn back_up(
     run: &str,
     point: Option<(&Point, u64)>,
 ) -> Result<(String, u64), String> {
-    // An older node may become the leader, and must then be able to restore the backup.
-    let layout = if control.store.state().supports(FeatureLevel::LIFECYCLE) {
-        Layout::SeparateBlobs
-    } else {
-        Layout::SingleArchive
-    };
-
     let cluster = state.cluster().ok_or("there is no cluster")?.id;
     let state = &crate::projects::forks::without_forks(state);
-    let (mut files, images) = (content::encode(state, layout)?, content::images(state));
+    let (mut files, images) = (content::encode(state)?, content::images(state));
     if let Some((point, _)) = point {
         files.insert(POINT.to_owned(), content::to_json(point)?);
     }
@@ -59,7 +51,7 @@ pub(crate) async fn back_up(
         run: run.to_owned(),
         time: point.map_or_else(clock::now, |(point, _)| point.at),
         images: images.keys().cloned().collect(),
-        layout,
+        layout: Layout::SeparateBlobs,
     };
     let mut stream = open(&control.hub, node, &request).await?;
     let parts: Vec<Part> = files

@@ -17,7 +17,6 @@ use shoal_types::{
     object::{NamedKind, Service, Task, TaskSlot, Trust, UnlockKey, kind},
     project_files,
     spec::{MountKind, RestartCondition},
-    wire::recovery::Layout,
 };
 
 use crate::{error_chain, projects::deployments, volumes::volumes_without_home};
@@ -181,7 +180,7 @@ fn inventory(state: &State) -> Value {
     json!({"nodes": nodes, "bind_mounts": binds, "images": images})
 }
 
-pub(super) fn encode(state: &State, layout: Layout) -> Result<Files, String> {
+pub(super) fn encode(state: &State) -> Result<Files, String> {
     let finished = state
         .services()
         .filter(|service| !service.spec.is_one_off())
@@ -225,12 +224,7 @@ pub(super) fn encode(state: &State, layout: Layout) -> Result<Files, String> {
 
     let manifest = Manifest {
         release: env!("CARGO_PKG_VERSION").to_owned(),
-        // Earlier releases look for the layers inside the archive.
-        feature_level: if layout == Layout::SingleArchive || images(state).is_empty() {
-            state.feature_level()
-        } else {
-            state.feature_level().max(FeatureLevel::LIFECYCLE)
-        },
+        feature_level: state.feature_level().max(FeatureLevel::FLOOR),
         objects: objects.len(),
         volumes_without_home: volumes_without_home(state),
         inventory: inventory(state),

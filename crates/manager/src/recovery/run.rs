@@ -8,7 +8,6 @@ use shoal_raft_store::{Change, State};
 use shoal_transport::clock;
 use shoal_types::{
     NodeId, ServiceId, Timestamp,
-    format::FeatureLevel,
     object::{Activity, Recovery, RecoveryFile},
     wire::{
         Open, ReplicaRequest,
@@ -72,7 +71,6 @@ pub struct RecoveryPlan {
 impl RecoveryRequest {
     /// Fails unless the cluster is empty, or is the result of an equal request.
     pub(super) fn check(&self, state: &State, now: Timestamp) -> Result<(), ControlError> {
-        state.admit(FeatureLevel::STORAGE)?;
         let problem = match state.recovery() {
             None if import::is_empty(state) => return Ok(()),
             None => "the servers belong to a swarm that is in use",

@@ -4,7 +4,6 @@ mod kinds;
 mod successors;
 
 use shoal_raft_store::{Change, Command, State};
-use shoal_types::wire::recovery::Layout;
 use shoal_types::{
     ClusterId, Desired, Id, Slot, TaskState, Timestamp, Version,
     format::FeatureLevel,
@@ -142,7 +141,7 @@ fn remaining(state: &State, is_drill: bool) -> Vec<Change> {
 }
 
 fn remaining_of(lost: &State, state: &State, is_drill: bool) -> Vec<Change> {
-    let content = &content::decode(&content::encode(lost, Layout::SeparateBlobs).unwrap()).unwrap();
+    let content = &content::decode(&content::encode(lost).unwrap()).unwrap();
     let lost = &content.state;
     let recovery = &Recovery {
         nodes: nodes::map(lost, state, &[].into()),
@@ -303,7 +302,7 @@ fn the_highest_epoch_outranks_a_newer_backup() {
 
 #[test]
 fn a_backup_with_missing_objects_is_rejected() {
-    let mut files = content::encode(&lost_cluster(), Layout::SeparateBlobs).unwrap();
+    let mut files = content::encode(&lost_cluster()).unwrap();
     assert_eq!(files["secrets/key"], b"new");
     files.remove("state/00000001").unwrap();
     assert!(
@@ -326,8 +325,7 @@ fn a_backup_cannot_join_or_unlock_its_cluster() {
     let mut state = State::default();
     apply(&mut state, vec![Change::CreateCluster(cluster)]);
 
-    let content =
-        content::decode(&content::encode(&state, Layout::SeparateBlobs).unwrap()).unwrap();
+    let content = content::decode(&content::encode(&state).unwrap()).unwrap();
     let saved = content.state.cluster().unwrap();
     assert_eq!(saved.trust, Trust::default());
     assert_eq!(saved.files_salt(), state.cluster().unwrap().files_salt());
@@ -458,7 +456,7 @@ fn a_backup_has_maintenance_but_no_one_off_jobs() {
     let (id, spec) = (service_id(3), Box::new(job));
     apply(&mut state, vec![Change::CreateService { id, spec }]);
 
-    let saved = content::decode(&content::encode(&state, Layout::SeparateBlobs).unwrap()).unwrap();
+    let saved = content::decode(&content::encode(&state).unwrap()).unwrap();
     assert!(saved.state.service(&id).is_none());
     assert_eq!(saved.state.list::<kind::Maintenance>().count(), 1);
 }

@@ -5,7 +5,6 @@ use std::{collections::BTreeMap, sync::Arc};
 use shoal_acme::ANY_HOST;
 use shoal_raft_store::State;
 use shoal_types::{
-    format::FeatureLevel,
     object::{Secret, Sensitive, Service, Task, kind},
     spec::{Route, pages},
     wire::{RouteAssignment, RouteBackend, RoutedService, RouterAssignment, RouterCertificate},
@@ -62,7 +61,7 @@ pub(crate) fn router_assignment(state: &State, previous: &RouterAssignment) -> R
             .unwrap_or_default(),
         check_token: certify::check_token(state),
         cookie_key: certify::cookie_key(state),
-        passes_login_cookies: state.supports(FeatureLevel::CHANGES),
+        passes_login_cookies: true,
         ..RouterAssignment::default()
     }
 }

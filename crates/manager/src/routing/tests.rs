@@ -4,7 +4,6 @@ use rand::{SeedableRng, rngs::StdRng};
 use shoal_raft_store::{Change, Command, Rejection, State};
 use shoal_types::{
     Desired, SecretId, TaskId, TaskState, TaskStatus, Timestamp, Unready, Version,
-    format::FeatureLevel,
     object::{AnyNamed, File, Secret, kind},
     spec::{
         NetworkAttachmentSpec, PortConfig, Protocol, PublishMode, Route, ServiceMode, ServiceSpec,
@@ -50,14 +49,9 @@ fn secret(n: u8, data: &str) -> Secret {
 
 impl Cluster {
     fn new(nodes: u32) -> Self {
-        Self::with_level(nodes, FeatureLevel::ROUTES)
-    }
-
-    fn with_level(nodes: u32, level: FeatureLevel) -> Self {
         let mut changes = testing::cluster_changes();
         changes.extend((1..=nodes).map(|n| {
-            let mut node = testing::node(n);
-            node.description.extensions.feature_level = level;
+            let node = testing::node(n);
             Change::CreateNode(Box::new(node))
         }));
         let mut cluster = Self {
@@ -244,10 +238,6 @@ fn routes_that_cannot_work_are_refused() {
     cluster.refuses(1, other.clone(), "needs a replicated service");
     other.mode = ServiceMode::GlobalJob;
     cluster.refuses(1, other, "a job cannot have routes");
-    cluster
-        .commit(vec![Change::CreateNode(Box::new(testing::node(2)))])
-        .unwrap();
-    cluster.refuses(1, spec("web", &["a.test:80"]), "node node-2");
 }
 
 #[test]
@@ -459,17 +449,8 @@ fn an_idle_service_sleeps_and_a_request_wakes_it() {
 }
 
 #[test]
-fn proxy_options_are_refused_while_a_node_would_ignore_them() {
-    for route in ["a.test:80,rate=1/s", "*:80"] {
-        let write = |level| Cluster::with_level(1, level).write(1, spec("web", &[route]));
-        assert!(write(FeatureLevel::PROJECTS).is_err(), "{route}");
-        write(FeatureLevel::HOSTING).unwrap();
-    }
-}
-
-#[test]
 fn the_catch_all_host_has_one_owner_and_claims_no_other_host() {
-    let mut cluster = Cluster::with_level(1, FeatureLevel::HOSTING);
+    let mut cluster = Cluster::new(1);
     cluster.write(1, spec("a_web", &["a.test:80"])).unwrap();
     cluster.write(2, spec("b_web", &["*:80"])).unwrap();
     cluster.write(3, spec("c_web", &["*.c.test:80"])).unwrap();
@@ -479,7 +460,7 @@ fn the_catch_all_host_has_one_owner_and_claims_no_other_host() {
 
 #[test]
 fn forward_auth_needs_a_service_with_a_route_to_the_port() {
-    let mut cluster = Cluster::with_level(1, FeatureLevel::HOSTING);
+    let mut cluster = Cluster::new(1);
     let web = || spec("web", &["a.test:80,forward-auth=login:81"]);
     cluster.refuses(1, web(), "does not exist");
 
@@ -523,36 +504,5 @@ fn a_task_that_is_not_ready_leaves_the_route_and_the_virtual_ip_unless_all_would
         let set = assignments(&cluster.state, node_id(1));
         let network = set.networks.iter().find(|n| n.id == network_id(3)).unwrap();
         assert_eq!(network.services[0].backends.len(), expected.len());
-    }
-}
-
-#[test]
-fn running_tasks_are_probed_only_if_all_nodes_support_it() {
-    for (level, is_probed) in [
-        (FeatureLevel::WORKFLOWS, false),
-        (FeatureLevel::CHANGES, true),
-    ] {
-        let mut cluster = Cluster::with_level(1, level);
-        cluster.write(1, spec("web", &["a.test:80"])).unwrap();
-
-        let set = assignments(&cluster.state, node_id(1));
-        assert_eq!(set.extensions.silent_tasks.is_some(), is_probed);
-    }
-}
-
-#[test]
-fn login_cookies_pass_only_if_all_nodes_can_limit_them() {
-    for (level, passes) in [
-        (FeatureLevel::WORKFLOWS, false),
-        (FeatureLevel::CHANGES, true),
-    ] {
-        let mut cluster = Cluster::with_level(1, level);
-        cluster.write(1, spec("web", &["a.test:80"])).unwrap();
-
-        let set = assignments(&cluster.state, node_id(1));
-        assert_eq!(
-            set.extensions.router.as_ref().unwrap().passes_login_cookies,
-            passes
-        );
     }
 }

@@ -82,7 +82,7 @@ pub(crate) use self::{
     },
     placement::{
         anonymous,
-        named::{Placement, Site, likely_home},
+        named::{Placement, Site},
     },
     protection::{notes::unprotected, strength},
     restore::{

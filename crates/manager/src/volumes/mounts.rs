@@ -4,9 +4,7 @@ use std::collections::BTreeMap;
 
 use shoal_raft_store::State;
 use shoal_types::{
-    Slot, TaskId,
-    format::FeatureLevel,
-    host_path,
+    Slot, TaskId, host_path,
     object::{EndpointAtBirth, NodeDescription, Service, Task, TaskSlot},
     spec::{Mount, MountKind, Protect, ServiceMode, ServiceSpec, TaskSpec, VolumePolicy},
     template::{self, Scope},
@@ -74,7 +72,7 @@ pub(crate) fn claims_volumes(state: &State, spec: &ServiceSpec) -> bool {
 
 /// Returns whether the tasks of `spec` go to the homes of their volumes.
 pub(crate) fn follows_homes(state: &State, spec: &ServiceSpec) -> bool {
-    state.volume_policy(spec) != VolumePolicy::Any && state.supports(FeatureLevel::DATA)
+    state.volume_policy(spec) != VolumePolicy::Any
 }
 
 /// Returns whether the volume was created with mount options on some node, for example to use NFS.

@@ -9,7 +9,7 @@ impl State {
     /// Returns the highest feature level that any write has required so far.
     pub fn feature_level(&self) -> FeatureLevel {
         let cluster = self.cluster();
-        cluster.map_or(FeatureLevel::BASE, |c| c.extensions.feature_level)
+        cluster.map_or_else(FeatureLevel::default, |c| c.extensions.feature_level)
     }
 
     /// Decides whether a command that needs `level` may be proposed, and returns the change to append to it, if any.
@@ -28,6 +28,13 @@ impl State {
     /// that no user has asked for.
     pub fn supports(&self, level: FeatureLevel) -> bool {
         self.admit(level).is_ok()
+    }
+
+    /// Returns the change that brings an upgraded cluster to [`FeatureLevel::FLOOR`]. From then on,
+    /// releases that would misread its data refuse it.
+    pub fn raise_to_floor(&self) -> Option<Change> {
+        self.cluster()?;
+        self.admit(FeatureLevel::FLOOR).ok()?
     }
 
     /// Rejects a node that does not support the cluster's feature level.

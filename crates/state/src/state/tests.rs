@@ -784,7 +784,7 @@ fn ids_and_names_of_named_objects_are_separate_for_each_kind() {
 
 #[test]
 fn the_feature_level_rises_only_when_all_nodes_support_it_and_then_excludes_older_nodes() {
-    let level = FeatureLevel::EXTENSIONS;
+    let level = FeatureLevel::GUARDS;
     let too_old = |id| Rejection::NodeTooOld {
         node: node_id(id),
         hostname: String::new(),
@@ -795,7 +795,7 @@ fn the_feature_level_rises_only_when_all_nodes_support_it_and_then_excludes_olde
     apply(&mut state, Change::CreateCluster(Box::new(cluster.clone()))).expect("the first");
     apply(&mut state, Change::CreateNode(Box::new(node(1)))).expect("new");
     let raise = Change::RaiseFeatureLevel(level);
-    assert_eq!(state.admit(FeatureLevel::BASE), Ok(None));
+    assert_eq!(state.admit(FeatureLevel::default()), Ok(None));
     assert_eq!(state.admit(level), Err(too_old(1)));
     assert_eq!(apply(&mut state, raise.clone()), Err(too_old(1)));
 
@@ -803,7 +803,11 @@ fn the_feature_level_rises_only_when_all_nodes_support_it_and_then_excludes_olde
     description.extensions.feature_level = level;
     let id = node_id(1);
     apply(&mut state, Change::SetNodeDescription { id, description }).expect("it exists");
-    assert_eq!(state.feature_level(), FeatureLevel::BASE, "still unused");
+    assert_eq!(
+        state.feature_level(),
+        FeatureLevel::default(),
+        "still unused"
+    );
     assert_eq!(state.admit(level), Ok(Some(raise.clone())));
     apply(&mut state, raise).expect("all nodes support it");
     assert_eq!(state.admit(level), Ok(None));

@@ -1,7 +1,6 @@
 //! The project `shop` has the volume `data` on node 1, and `media` on node 2.
 
 use shoal_types::{
-    format::FeatureLevel,
     object::{File, Kind, Lease, LeaseState, Secret, kind},
     spec::{Mount, MountKind, STACK_LABEL, ServiceMode},
 };
@@ -36,19 +35,10 @@ impl World {
         };
         let mut world = Self::new(Some(protect), "1 daily");
         world.apply(vec![Change::CreateNode(Box::new(node(2)))]);
-        world.set_level(FeatureLevel::CURRENT);
         world.claim_media();
         world.add_service(1, "shop", "data");
         world.add_service(2, "shop", "media");
         world
-    }
-
-    fn set_level(&mut self, level: FeatureLevel) {
-        for number in [1, 2] {
-            let (id, mut description) = (node_id(number), Box::new(node(number).description));
-            description.extensions.feature_level = level;
-            self.apply(vec![Change::SetNodeDescription { id, description }]);
-        }
     }
 
     fn claim_media(&mut self) {
@@ -180,13 +170,6 @@ fn a_project_gets_a_point_as_often_as_its_slowest_schedule() {
         let points = runs.iter().filter(|names| *names == point).count();
         assert_eq!((points, runs.len() - points), (2, parts), "{times:?}");
     }
-}
-
-#[test]
-fn a_cluster_with_an_older_node_saves_each_home_alone() {
-    let mut world = World::shop(BackupTimes::Daily);
-    world.set_level(FeatureLevel::STORAGE);
-    assert_eq!(world.runs(1, &[]), ["media", "data"]);
 }
 
 #[test]

@@ -5,7 +5,6 @@ use super::*;
 /// Task 1 runs, and an update has created task 11 to replace it.
 fn preparing(edit: impl FnOnce(&mut shoal_types::spec::ServiceSpec)) -> Scene {
     let mut scene = Scene::replicas(1);
-    scene.apply(testing::upgrade_nodes(3));
     scene.edit(edit);
     scene.task(1, 1, 1, TaskState::Running);
     scene.pass_time(Duration::from_secs(1));

@@ -92,8 +92,12 @@ fn tasks_of_a_node_that_is_down_are_replaced_at_once_and_no_end_is_waited_for() 
     status.state = NodeState::Down;
     let id = testing::node_id(1);
     scene.apply(vec![Change::SetNodeStatus { id, status }]);
-    scene.step(3);
-    assert_eq!(scene.decide().actions, [set(4, Desired::Running)]);
+    scene.step(4);
+    let actions = [scene.step(10), scene.step(20)].concat();
+    assert_eq!(
+        actions,
+        [set(1, Desired::Shutdown), set(4, Desired::Running)]
+    );
 }
 
 #[test]

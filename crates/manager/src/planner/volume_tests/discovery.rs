@@ -1,7 +1,6 @@
 //! Volumes that exist before they are claimed.
 
 use shoal_types::{
-    format::FeatureLevel,
     object::{FirstUse, NodeState},
     spec::{Availability, RestartCondition, VolumePolicy::Follow},
 };
@@ -13,7 +12,7 @@ use super::{
 
 #[test]
 fn an_existing_volume_is_found_and_several_need_a_choice() {
-    let mut world = World::new(3);
+    let mut world = World::new();
     world.store(3, "other", Some(0));
     world.create(spec("web", 1, Follow, &["other"]));
     assert_eq!(world.running("web"), [3]);
@@ -25,7 +24,7 @@ fn an_existing_volume_is_found_and_several_need_a_choice() {
     assert_eq!(world.running("db"), [3]);
 }
 
-/// Runs a service on `node` as release 0.2.0 did, without a claim.
+/// Runs a service on `node` without a claim.
 fn run_unclaimed(world: &mut World, name: &str, node: u32) {
     let others = || (1..=3).filter(|other| *other != node);
     for other in others() {
@@ -41,15 +40,12 @@ fn run_unclaimed(world: &mut World, name: &str, node: u32) {
 
 /// Lets the services claim their volumes.
 fn upgrade(world: &mut World) {
-    for node in 1..=3 {
-        world.describe(node, |d| d.extensions.feature_level = FeatureLevel::DATA);
-    }
-    world.settle();
+    world.set_default_policy(None);
 }
 
 #[test]
 fn a_running_task_gets_a_home_without_a_restart() {
-    let mut world = World::new(0);
+    let mut world = World::without_claims();
     run_unclaimed(&mut world, "db", 2);
     // Release 0.2.0 stores only the label.
     world.update("db", |spec| {
@@ -65,7 +61,7 @@ fn a_running_task_gets_a_home_without_a_restart() {
 
 #[test]
 fn a_task_without_a_claim_runs_while_a_drain_copies_its_volume() {
-    let mut world = World::new(0);
+    let mut world = World::without_claims();
     run_unclaimed(&mut world, "db", 2);
     upgrade(&mut world);
 
@@ -77,7 +73,7 @@ fn a_task_without_a_claim_runs_while_a_drain_copies_its_volume() {
 
 #[test]
 fn a_new_service_claims_the_copy_that_another_service_uses() {
-    let mut world = World::new(0);
+    let mut world = World::without_claims();
     world.store(1, "data", Some(0));
     run_unclaimed(&mut world, "db", 2);
     upgrade(&mut world);
@@ -88,7 +84,7 @@ fn a_new_service_claims_the_copy_that_another_service_uses() {
 
 #[test]
 fn services_that_use_different_unclaimed_copies_keep_them() {
-    let mut world = World::new(0);
+    let mut world = World::without_claims();
     run_unclaimed(&mut world, "a", 2);
     run_unclaimed(&mut world, "b", 3);
     upgrade(&mut world);
@@ -103,7 +99,7 @@ fn services_that_use_different_unclaimed_copies_keep_them() {
 #[test]
 fn a_found_volume_that_vanishes_before_its_first_task_is_not_created_again() {
     for holders in [3..=3, 2..=3] {
-        let mut world = World::new(3);
+        let mut world = World::new();
         for node in holders {
             world.store(node, "data", Some(0));
         }
@@ -136,7 +132,7 @@ fn empty_copies_and_those_that_the_constraints_exclude_need_no_choice() {
 
 #[test]
 fn a_move_does_not_create_a_found_volume() {
-    let mut world = World::new(3);
+    let mut world = World::new();
     world.store(3, "data", Some(0));
     request_move(&mut world, "data", 1).unwrap();
     assert_eq!(world.transfers()[0].volumes[0].first_use, FirstUse::Adopt);

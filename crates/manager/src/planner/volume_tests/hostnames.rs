@@ -64,7 +64,7 @@ fn a_new_service_is_named_after_itself() {
 
 #[test]
 fn an_upgrade_restarts_no_task_and_keeps_its_name_even_through_a_rename() {
-    let mut world = World::new(3);
+    let mut world = World::new();
     world.create(queue("shop"));
     let before = first(&world, "shop_my_queue");
     for node in 1..=3 {

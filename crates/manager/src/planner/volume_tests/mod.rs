@@ -38,7 +38,7 @@ use crate::{
 
 /// Returns a cluster whose service `db` runs on node 1 with the volume `data`.
 fn database(policy: VolumePolicy) -> World {
-    let mut world = World::new(3);
+    let mut world = World::new();
     world.create(spec("db", 1, policy, &["data"]));
     assert_eq!(world.running("db"), [1]);
     world
@@ -84,15 +84,8 @@ fn updates_and_other_services_go_to_the_home() {
 }
 
 #[test]
-fn only_exclusive_local_volumes_in_an_upgraded_cluster_are_claimed() {
-    let mut old = World::new(2);
-    old.create(spec("db", 1, Follow, &["data"]));
-    assert_eq!(
-        (old.running("db").len(), old.state.volumes().count()),
-        (1, 0)
-    );
-
-    let mut world = World::new(3);
+fn only_exclusive_local_volumes_are_claimed() {
+    let mut world = World::new();
     world.create(spec("any", 1, Any, &["a"]));
     world.create(spec("several", 3, Follow, &["b"]));
     world.create(spec("templated", 1, Follow, &["c-{{.Node.ID}}", ""]));
@@ -105,28 +98,8 @@ fn only_exclusive_local_volumes_in_an_upgraded_cluster_are_claimed() {
 }
 
 #[test]
-fn with_older_nodes_a_task_prefers_the_node_of_its_predecessor() {
-    let mut world = World::new(2);
-    world.create(spec("db", 1, Follow, &["data"]));
-    world.set_availability(1, Availability::Drain);
-    let last = world.running("db");
-    assert!(last == [2] || last == [3]);
-    world.set_availability(1, Availability::Active);
-    for force_update in 1..4 {
-        world.update("db", |spec| spec.task.force_update = force_update);
-        assert_eq!(world.running("db"), last);
-    }
-    world.update("db", |spec| {
-        spec.update.order = UpdateOrder::StartFirst;
-        spec.task.force_update += 1;
-    });
-    assert_eq!(world.running("db"), [1]);
-    assert_eq!(world.state.volumes().count(), 0);
-}
-
-#[test]
 fn a_drain_copies_while_the_task_runs_and_then_moves_it() {
-    let mut world = World::new(3);
+    let mut world = World::new();
     world.create(spec("db", 1, Follow, &["data", "wal"]));
     world.set_availability(1, Availability::Drain);
     assert_eq!(world.running("db"), [1]);
@@ -143,7 +116,7 @@ fn a_drain_copies_while_the_task_runs_and_then_moves_it() {
 
 #[test]
 fn a_volume_moves_even_if_its_home_has_reported_neither_it_nor_a_running_task() {
-    let mut world = World::new(3);
+    let mut world = World::new();
     world.create_unreported(spec("db", 1, Follow, &["data"]));
     assert!(!world.volume("data").has_data);
     world.set_availability(1, Availability::Drain);
@@ -354,7 +327,7 @@ fn a_new_constraint_moves_the_volume() {
 
 #[test]
 fn a_shared_volume_moves_when_the_constraints_of_all_its_users_have_changed() {
-    let mut world = World::new(3);
+    let mut world = World::new();
     for name in ["app", "sidecar"] {
         let mut user = unset(name, &["data"]);
         user.task.placement.constraints = on_node(1);
@@ -376,7 +349,7 @@ fn a_shared_volume_moves_when_the_constraints_of_all_its_users_have_changed() {
 
 #[test]
 fn services_on_different_nodes_may_use_one_name_as_in_swarm() {
-    let mut world = World::new(3);
+    let mut world = World::new();
     for n in 1..=3 {
         let mut member = unset(&format!("etcd{n}"), &["data"]);
         member.task.placement.constraints = on_node(n);
@@ -394,7 +367,7 @@ fn services_on_different_nodes_may_use_one_name_as_in_swarm() {
 
 #[test]
 fn slots_keep_their_volumes_and_a_node_takes_one_move_at_a_time() {
-    let mut world = World::new(3);
+    let mut world = World::new();
     world.create(spec("db", 5, Follow, &["data-{{.Task.Slot}}"]));
     let before = world.running("db");
     world.update("db", |spec| {

@@ -98,9 +98,7 @@ fn a_kept_task_ends_when_it_may_not_continue() {
 }
 
 #[test]
-fn a_task_is_not_kept_if_it_can_run_elsewhere_or_a_node_is_older() {
-    for (world, policy) in [(World::current(), Any), (World::new(3), Follow)] {
-        let (world, task) = outage(world, spec("db", 1, policy, &["data"]));
-        assert!(!is_wanted(&world, task));
-    }
+fn a_task_is_not_kept_if_it_can_run_elsewhere() {
+    let (world, task) = outage(World::current(), spec("db", 1, Any, &["data"]));
+    assert!(!is_wanted(&world, task));
 }

@@ -58,8 +58,8 @@ pub(super) fn number(node: NodeId) -> u32 {
 }
 
 impl World {
-    /// The first `upgraded` nodes support volume claims.
-    pub(super) fn new(upgraded: u32) -> Self {
+    /// The nodes run the previous release.
+    pub(super) fn new() -> Self {
         let mut world = Self {
             state: State::default(),
             now: Timestamp::from_unix(1000, 0),
@@ -69,19 +69,33 @@ impl World {
         };
         let mut changes = testing::cluster_changes();
         changes.extend((1..=3).map(|n| Change::CreateNode(Box::new(testing::node(n)))));
-        changes.extend(testing::upgrade_nodes(upgraded));
         world.commit(changes);
         world.change_leader();
         world
     }
 
-    /// Returns a cluster whose nodes support Compose services.
+    /// Returns a cluster whose nodes run this release.
     pub(super) fn current() -> Self {
-        let mut world = Self::new(3);
+        let mut world = Self::new();
         for node in 1..=3 {
             world.describe(node, |d| d.extensions.feature_level = FeatureLevel::CURRENT);
         }
         world
+    }
+
+    /// Returns a cluster whose tasks claim no volumes until the default policy is reset.
+    pub(super) fn without_claims() -> Self {
+        let mut world = Self::new();
+        world.set_default_policy(Some(VolumePolicy::Any));
+        world
+    }
+
+    pub(super) fn set_default_policy(&mut self, policy: Option<VolumePolicy>) {
+        let mut cluster = Box::new((**self.state.cluster().unwrap()).clone());
+        cluster.extensions.volume_policy = policy;
+        let version = cluster.meta.version;
+        self.commit(vec![Change::UpdateCluster { version, cluster }]);
+        self.settle();
     }
 
     pub(super) fn describe(&mut self, node: u32, edit: impl FnOnce(&mut NodeDescription)) {

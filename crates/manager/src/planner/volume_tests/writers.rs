@@ -12,7 +12,7 @@ use crate::testing::node_id;
 
 #[test]
 fn a_single_writer_is_replaced_only_after_its_node_reports_or_is_removed() {
-    let mut world = World::new(3);
+    let mut world = World::new();
     let mut writer = spec("db", 1, Any, &["nfs"]);
     writer.extensions.single_writer = true;
     world.create(writer);
@@ -34,7 +34,7 @@ fn a_single_writer_is_replaced_only_after_its_node_reports_or_is_removed() {
 
 #[test]
 fn a_task_that_loses_its_node_is_replaced_in_the_same_slot() {
-    let mut world = World::new(3);
+    let mut world = World::new();
     let mut db = spec("db", 3, Any, &["data-{{.Task.Slot}}"]);
     db.task.placement.constraints = vec!["node.labels.old!=yes".to_owned()];
     db.extensions.single_writer = true;
@@ -72,7 +72,7 @@ fn a_task_that_loses_its_node_is_replaced_in_the_same_slot() {
 #[test]
 fn a_single_writer_waits_for_a_removed_service_of_the_same_name() {
     for names in [&["nfs"][..], &[]] {
-        let mut world = World::new(3);
+        let mut world = World::new();
         let mut writer = spec("db", 1, Any, names);
         writer.extensions.single_writer = true;
         let label = ServiceSpec::WRITERS_LABEL.to_owned();

@@ -2,8 +2,6 @@ use shoal_raft_store::Change;
 use shoal_types::{
     TaskState,
     object::{Lease, LeaseId, LeaseState},
-    spec::Route,
-    wire::RequestRates,
 };
 
 use super::world::World;
@@ -26,37 +24,6 @@ fn an_expired_lease_is_a_problem_only_if_its_holder_has_written() {
     world.wait(1);
     assert_eq!(world.keys(), ["deployment_unfinished/shop"]);
     assert_eq!(world.problems()[0].stack, "shop");
-}
-
-#[test]
-fn a_running_service_that_answers_with_errors_is_a_problem() {
-    let route = Route::parse("", "http://shop.example:80").unwrap();
-    let mut world = World::new(1, |spec| spec.extensions.routes.push(route));
-    world.task(1, TaskState::Running, "");
-    let id = world.service().id;
-
-    for (seconds, requests, errors, is_listed) in [
-        (0, 2.0, 2.0, false),
-        (20, 2.0, 2.0, true),
-        (10, 2.0, 1.0, false),
-        (10, 0.1, 0.1, false),
-        (10, 2.0, 2.0, true),
-        (10, 0.0, 0.0, true),
-        (300, 0.0, 0.0, false),
-    ] {
-        world.wait(seconds);
-        world.report(|usage| {
-            usage
-                .requests
-                .extend([(id, RequestRates { requests, errors })]);
-        });
-        let keys = world.keys();
-        assert_eq!(
-            keys.contains(&"requests_failing/web".to_owned()),
-            is_listed,
-            "{keys:?}"
-        );
-    }
 }
 
 #[test]

@@ -24,6 +24,7 @@ const FILLED: VolumeCopy = VolumeCopy {
     was_sent: false,
     is_image: false,
     allows_overlap: false,
+    has_only_caches: false,
     options_digest: None,
 };
 const EMPTY: VolumeCopy = VolumeCopy {
@@ -62,7 +63,7 @@ fn replicas(nodes: &[u32], volumes: &[&str]) -> (World, Vec<TaskId>) {
     });
     for node in 1..=3 {
         describe(&mut world, node, |node| {
-            node.extensions.feature_level = FeatureLevel::PROJECTS;
+            node.extensions.feature_level = FeatureLevel::FLOOR;
         });
     }
 

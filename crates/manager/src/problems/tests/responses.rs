@@ -15,7 +15,7 @@ fn routed(replicas: u64) -> World {
     let mut world = World::new(replicas, |spec| spec.extensions.routes.push(route));
     for node in world.state.clone().nodes() {
         let (id, mut description) = (node.id, Box::new(node.description.clone()));
-        description.extensions.feature_level = FeatureLevel::WORKFLOWS;
+        description.extensions.feature_level = FeatureLevel::FLOOR;
         world.apply(Change::SetNodeDescription { id, description });
     }
     for slot in 1..=replicas {

@@ -24,7 +24,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::{
     subject::{self, Request, has_replaced_path},
-    verdict::{Answers, Verdict, can_observe, judge},
+    verdict::{Answers, Verdict, judge},
     writers,
 };
 use crate::{
@@ -69,9 +69,7 @@ async fn observe(state: &State, hub: &Hub, stack: &str, request: &Request) -> An
         if let Some(task) = subject
             .task
             .filter(|_| subject::is_enabled(subject.service))
-            && let Some(node) = task
-                .node
-                .filter(|id| state.node(id).is_some_and(|node| can_observe(node)))
+            && let Some(node) = task.node.filter(|id| state.node(id).is_some())
         {
             by_node
                 .entry(node)

@@ -7,8 +7,7 @@ use shoal_types::{
     TaskId, TaskState, Timestamp,
     behavior::{Baseline, Behavior, Facts, LABEL, Loss, LossKind, unmounted_prefix},
     database::Database,
-    format::FeatureLevel,
-    object::{Node, Task, project::RenameMark},
+    object::{Task, project::RenameMark},
 };
 
 use super::{
@@ -58,10 +57,6 @@ pub struct Finding {
     pub task: Option<TaskId>,
     /// A service is still starting, so the fact may return.
     pub is_pending: bool,
-}
-
-pub(super) fn can_observe(node: &Node) -> bool {
-    node.description.extensions.feature_level >= FeatureLevel::LIFECYCLE
 }
 
 pub(super) fn judge(
@@ -227,13 +222,8 @@ impl Project<'_> {
 
         let running = subject.task.filter(|task| is_running(self.state, task));
         if let (Some(node), None) = (running.and_then(|task| self.state.node(&task.node?)), seen) {
-            sighting.is_unreachable = can_observe(node);
-            let reason = if sighting.is_unreachable {
-                "does not answer"
-            } else {
-                "runs a release before 0.6.0"
-            };
-            sighting.unchecked = format!("node {} {reason}", node.description.hostname);
+            sighting.is_unreachable = true;
+            sighting.unchecked = format!("node {} does not answer", node.description.hostname);
             return false;
         }
 

@@ -237,10 +237,7 @@ fn a_config_of_release_0_3_is_migrated_without_loss() {
         ("shoal-stack.confined", &confined),
     ];
     let config = cluster.config("shop_deployment-7", &labels);
-    cluster.config("shop_deploy-lease", &[("shoal-stack.holder", "bob")]);
-    assert!(cluster.acquire(None).is_err());
 
-    cluster.now = cluster.now.after(LeaseState::EXPIRY);
     cluster.deploy(true, deployed("new"));
     assert_eq!(cluster.state.list::<kind::Config>().count(), 0);
     assert_eq!(
@@ -251,13 +248,10 @@ fn a_config_of_release_0_3_is_migrated_without_loss() {
 
     let (shown, _) = configs::find(&cluster.state, "shop_deployment-7").unwrap();
     assert_eq!(shown.meta.created_at, Timestamp::default());
-    assert_eq!(
-        Config {
-            meta: config.meta,
-            ..shown
-        },
-        config
-    );
+    assert_eq!(shown.id, config.id);
+    let migrated = &records(&cluster.state, "shop")[0].body;
+    assert_eq!(migrated.services.0.as_bytes(), config.body.data);
+    assert_eq!(migrated.confined, Some(mark("old")));
 }
 
 #[test]

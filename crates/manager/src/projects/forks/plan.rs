@@ -6,7 +6,6 @@ use rand::{Rng, RngExt as _};
 use shoal_raft_store::{Change, State};
 use shoal_types::{
     Id, NodeId, Timestamp,
-    format::FeatureLevel,
     object::{
         Fork, ForkPhase, ForkPurpose, ForkedVolume, Kind, Service, kind,
         project::{Action, Activity},
@@ -283,7 +282,6 @@ fn check_setup(state: &State, request: &Request, now: Timestamp) -> Result<(), C
     if *setup == Default::default() {
         return Ok(());
     }
-    state.admit(FeatureLevel::LIFECYCLE)?;
     if request.purpose != ForkPurpose::Rehearsal {
         return Err(ControlError::invalid(
             "Purpose",

@@ -7,7 +7,6 @@ use shoal_raft_store::{Change, State};
 use shoal_transport::clock;
 use shoal_types::{
     Id,
-    format::FeatureLevel,
     object::{Fork, Kind, kind},
 };
 use tokio::{sync::oneshot, task::JoinHandle};
@@ -59,7 +58,6 @@ impl Control {
         is_dry_run: bool,
     ) -> Result<Fork, ControlError> {
         let state = self.state().await?;
-        state.admit(FeatureLevel::CHANGES)?;
         for (node, volumes) in sources::unreported(&state, &request) {
             copies::wait_for_report(&self.store, &self.hub, node, volumes).await?;
         }

@@ -14,7 +14,6 @@ use shoal_transport::{
 };
 use shoal_types::{
     NodeId,
-    format::FeatureLevel,
     object::{Point, PointSource, VolumeState},
     wire::{
         Open,
@@ -131,9 +130,6 @@ fn was_replaced(before: Option<u64>, after: &VolumeState, node: NodeId) -> bool 
 
 /// Returns the volume's home, and the epoch that its copy must have.
 pub(super) fn locate(state: &State, name: &str) -> Result<(NodeId, Option<u64>), String> {
-    state
-        .admit(FeatureLevel::CHANGES)
-        .map_err(|error| error_chain(&error))?;
     let volume = state.volume(name).ok_or("the volume does not exist")?;
     lifecycle::check(state, volume, Action::Snapshot, clock::now())
         .map_err(|error| error_chain(&error))?;

@@ -19,10 +19,7 @@ use shoal_types::{
 use crate::{
     coverage::unsaved::undecided_paths,
     projects::{activity, deployments::facts, stacks::is_down},
-    volumes::{
-        operations::{can_send_snapshot, lost_node},
-        sets,
-    },
+    volumes::{operations::lost_node, sets},
 };
 
 /// The number of a stack's newest points from before deployments that are kept.
@@ -152,12 +149,9 @@ pub(crate) fn usable(state: &State, point: &Point) -> Point {
                 format!("its snapshot is on {name}, which is down")
             }
             (Some(_), None) => continue,
-            (Some(name), Some(home)) => match lost_node(state, home) {
+            (Some(_), Some(home)) => match lost_node(state, home) {
                 Some(problem) => format!("it has moved, and {problem}"),
-                None if can_send_snapshot(state, *node, home) => continue,
-                None => format!(
-                    "its snapshot is on {name}; upgrade all nodes, or return it there with shoal volume move"
-                ),
+                None => continue,
             },
         };
 

@@ -7,7 +7,6 @@ use shoal_raft_store::{Change, ProposeError, Rejection, State};
 use shoal_transport::clock;
 use shoal_types::{
     Id, NodeId,
-    format::FeatureLevel,
     object::{
         Deployer, Point, PointCause, PointSource, PointState, SavedProject, Service, kind,
         project::Action,
@@ -97,7 +96,6 @@ impl Control {
         for attempt in 0..CAPTURE_ATTEMPTS {
             tokio::time::sleep(CAPTURE_RETRY * attempt).await;
             let state = self.state().await?;
-            state.admit(FeatureLevel::CHANGES)?;
             activity::check_apart_from_lease(&state, stack, Action::Deploy)?;
             let Coverage { captured, omitted } = Coverage::of(&state, stack, copies_all);
             if copies_all
@@ -171,7 +169,6 @@ impl Control {
     /// Plans a restore, or returns the one that is already restoring the selected point.
     pub async fn plan_restore(&self, request: &Request) -> Result<Plan, ControlError> {
         let (stack, state) = (request.stack.as_str(), self.state().await?);
-        state.admit(FeatureLevel::CHANGES)?;
         if state.fork_of(stack).is_some() {
             return Err(ControlError::precondition(format!(
                 "{stack} is a fork, which has no restore points: remove it, and fork its source again"

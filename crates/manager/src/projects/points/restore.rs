@@ -178,10 +178,7 @@ fn volume_request(state: &State, name: &str, source: &PointSource) -> Restore {
 
     // The volume stays on its home, so the snapshot's node may be drained.
     let home = state.volume(&name).and_then(|record| record.body.home);
-    let node = node.map(|holder| {
-        home.filter(|home| volumes::operations::can_send_snapshot(state, holder, *home))
-            .unwrap_or(holder)
-    });
+    let node = node.map(|holder| home.unwrap_or(holder));
     Restore { name, source, node }
 }
 

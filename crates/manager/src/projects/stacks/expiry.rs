@@ -7,7 +7,6 @@ use std::time::Duration;
 use shoal_raft_store::{Change, State};
 use shoal_types::{
     Id, Timestamp,
-    format::FeatureLevel,
     object::{Expiry, LeaseState, StackRecord, StackState, kind},
 };
 
@@ -63,7 +62,6 @@ pub fn lifetime(
     };
 
     if expiry.is_none() {
-        state.admit(FeatureLevel::WORKFLOWS)?;
         check_room(state, stack)?;
         if let Some(evidence) = inventory::evidence(state, stack) {
             let subject = match request.limit {
@@ -101,10 +99,7 @@ pub(crate) fn renew(
     let (earlier_volumes, skips_backups) =
         match stored.and_then(|stored| stored.body.expiry.as_ref()) {
             Some(expiry) => (expiry.earlier_volumes.clone(), expiry.skips_backups),
-            None => (
-                inventory::known_volumes(state, stack),
-                state.supports(FeatureLevel::CHANGES),
-            ),
+            None => (inventory::known_volumes(state, stack), true),
         };
     let body = StackState {
         expiry: Some(Expiry {

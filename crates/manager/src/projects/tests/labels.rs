@@ -1,13 +1,9 @@
 use shoal_raft_store::Change;
-use shoal_types::{
-    object::project::{Action, STOPPED_LABEL},
-    spec::Route,
-};
+use shoal_types::{object::project::STOPPED_LABEL, spec::Route};
 
-use super::{World, request};
+use super::World;
 use crate::projects::{
     activity,
-    deployments::data,
     stacks::{Remover, check_remover},
 };
 
@@ -58,23 +54,6 @@ fn only_a_finished_rename_stays_finished_without_the_new_project() {
         world.apply([Change::RemoveService { id }]);
         assert_eq!(world.activity("shop"), expected);
     }
-}
-
-#[test]
-fn a_released_client_stores_aliases_during_its_rename() {
-    let mut world = World::new();
-    world.rename("replaced", "copying");
-    let mut request = request("store", Action::Deploy);
-    request.data.push(data::Entry {
-        source: "store_old".to_owned(),
-        alias: "store_new".to_owned(),
-        ..data::Entry::default()
-    });
-    world.acquire(request.clone()).unwrap_err();
-
-    request.holder.user.clear();
-    world.acquire(request).unwrap();
-    assert_eq!(data::entries(&world.state, "store").len(), 1);
 }
 
 #[test]

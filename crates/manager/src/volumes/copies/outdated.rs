@@ -3,8 +3,7 @@
 use shoal_raft_store::{Change, State};
 use shoal_types::{
     Timestamp,
-    format::FeatureLevel,
-    object::{MovePhase, Node, NodeState, Replication, Volume, VolumeCopy},
+    object::{MovePhase, Node, Replication, Volume, VolumeCopy},
 };
 
 use super::replication::{self, replica_nodes};
@@ -40,10 +39,6 @@ pub(crate) fn unreported_nodes(state: &State) -> impl Iterator<Item = &Node> {
         .map(AsRef::as_ref)
         .filter(move |node: &&Node| {
             let reported = &node.description.extensions;
-            // Older releases do not report the epoch.
-            if reported.feature_level < FeatureLevel::PROJECTS {
-                return epoch > 0 && node.status.state == NodeState::Down;
-            }
             reported.cluster_epoch < u64::from(epoch)
         })
 }
@@ -172,8 +167,7 @@ pub(crate) fn catch_up(state: &State, volume: &Volume, now: Timestamp) -> Option
     let descends = volume.body.home == Some(node.id) || home.was_sent || was_replaced;
     // The recorded home's report may still be the one from the backup, so it proves nothing.
     let is_unknown = copy.epoch > volume.body.epoch;
-    // Older nodes do not report whether a copy was used.
-    if copy.was_sent || !is_unknown || !descends || !state.supports(FeatureLevel::PROJECTS) {
+    if copy.was_sent || !is_unknown || !descends {
         return None;
     }
 

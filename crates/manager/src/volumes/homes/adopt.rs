@@ -9,7 +9,6 @@ use shoal_raft_store::{Change, State};
 use shoal_types::{
     Id, NodeId, Slot, Timestamp,
     anonymous::prefix_in,
-    format::FeatureLevel,
     object::{Task, TaskSlot, Volume, VolumeState},
 };
 
@@ -51,17 +50,11 @@ pub(crate) fn adoptions(state: &State, now: Timestamp, rng: &mut impl Rng) -> Ve
         }
     }
 
-    if state.supports(FeatureLevel::CHANGES)
-        || state
-            .backup_config()
-            .is_some_and(|config| config.body.is_enabled)
-    {
-        found.extend(
-            state
-                .tasks()
-                .filter_map(|task| unclaimed_anonymous(state, task)),
-        );
-    }
+    found.extend(
+        state
+            .tasks()
+            .filter_map(|task| unclaimed_anonymous(state, task)),
+    );
 
     found.extend(idle_anonymous(state));
 

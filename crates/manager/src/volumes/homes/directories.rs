@@ -8,9 +8,7 @@ use std::{
 use rand::{Rng, RngExt};
 use shoal_raft_store::{Change, State, VolumeChange};
 use shoal_types::{
-    Id, NodeId, Slot, TaskState, Timestamp,
-    format::FeatureLevel,
-    host_path,
+    Id, NodeId, Slot, TaskState, Timestamp, host_path,
     object::{Activity, Service, Volume, VolumeState},
     spec::stack_of,
 };
@@ -26,10 +24,6 @@ use crate::{
 };
 
 pub(crate) fn directory_records(state: &State, now: Timestamp, rng: &mut impl Rng) -> Vec<Change> {
-    if !state.supports(FeatureLevel::CHANGES) {
-        return Vec::new();
-    }
-
     let users_of = |services: &[&Service]| -> BTreeMap<String, Slot> {
         services
             .iter()

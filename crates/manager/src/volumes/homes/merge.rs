@@ -15,7 +15,6 @@ use std::{
 use shoal_raft_store::{Change, State, VolumeChange};
 use shoal_types::{
     NodeId, Slot, Timestamp,
-    format::FeatureLevel,
     object::{Node, NodeState, TaskSlot, VolumeId},
 };
 
@@ -293,6 +292,5 @@ pub(crate) fn select_after(state: &State, name: &str, changes: &[Change]) -> Opt
     });
 
     let (name, users) = (name.to_owned(), users(&uses));
-    (!users.is_empty() && state.supports(FeatureLevel::PROJECTS))
-        .then_some(Change::Volume(VolumeChange::Select { name, epoch, users }))
+    (!users.is_empty()).then_some(Change::Volume(VolumeChange::Select { name, epoch, users }))
 }

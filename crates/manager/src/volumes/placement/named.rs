@@ -5,10 +5,8 @@ use std::collections::BTreeMap;
 use rand::{Rng, RngExt};
 use shoal_raft_store::{State, VolumeChange};
 use shoal_types::{
-    Desired, Id, NodeId, TaskState, Timestamp,
-    format::FeatureLevel,
+    Id, NodeId, TaskState, Timestamp,
     object::{FirstUse, Node, NodeState, Service, Task, TaskSlot, Volume, VolumeClaim},
-    spec::VolumePolicy,
 };
 
 use crate::{
@@ -247,23 +245,8 @@ fn last_user<'a>(state: &'a State, task: &Task, name: &str) -> Option<&'a Task> 
 fn own_copy(state: &State, task: &Task, name: &str) -> Option<NodeId> {
     let home = state.volume(name)?.body.home?;
     let last = last_user(state, task, name)?.node?;
-    let is_kept = last != home
-        && state.supports(FeatureLevel::PROJECTS)
-        && split::holders(state, name).contains(&last);
+    let is_kept = last != home && split::holders(state, name).contains(&last);
     is_kept.then_some(last)
-}
-
-/// Returns the node that probably has the task's data, in a cluster that cannot record claims yet.
-pub(crate) fn likely_home(state: &State, service: &Service, task: &Task) -> Option<NodeId> {
-    let volumes = mounts::claimable_by_name(task, service.spec.mode);
-    let mut exclusive = volumes.iter().filter(|(_, may_claim)| **may_claim);
-    let last = exclusive.find_map(|(name, _)| last_user(state, task, name))?;
-    // In a start-first update, both tasks would write to the volume.
-    let overlaps = task.desired != Desired::Ready && !last.status.state.is_terminal();
-    let applies = !overlaps
-        && state.volume_policy(&service.spec) != VolumePolicy::Any
-        && !state.supports(FeatureLevel::DATA);
-    last.node.filter(|_| applies)
 }
 
 fn claim(

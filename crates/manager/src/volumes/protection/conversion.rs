@@ -5,7 +5,6 @@ use std::time::Duration;
 use shoal_raft_store::{Change, State};
 use shoal_types::{
     NodeId, TaskStatus, Timestamp,
-    format::FeatureLevel,
     object::{Activity, FirstUse, OperationPhase, OperationSource, Task, Volume, VolumeOperation},
 };
 
@@ -36,7 +35,7 @@ pub(crate) enum Conversion {
 /// restarts the service once.
 pub(crate) fn conversions(state: &State, task: &Task, now: Timestamp) -> Vec<(Conversion, String)> {
     let protected = mounts::protected(task).into_iter();
-    let images = protected.filter(|(_, p)| p.is_image() && state.supports(FeatureLevel::STORAGE));
+    let images = protected.filter(|(_, p)| p.is_image());
     images
         .filter_map(|(name, _)| conversion(state, task, state.volume(&name)?, now))
         .collect()

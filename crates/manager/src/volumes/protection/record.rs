@@ -4,7 +4,6 @@ use std::cmp::Reverse;
 
 use shoal_raft_store::{Change, State};
 use shoal_types::{
-    format::FeatureLevel,
     object::{Service, Volume},
     spec::{Protect, Retention},
 };
@@ -63,7 +62,7 @@ pub(crate) fn record(state: &State, volume: &Volume) -> Option<Change> {
         .or(kept);
     let version = request.map_or(0, |request| request.version);
     let has_changed = was_abandoned || protect != recorded || version > extensions.protect_version;
-    (has_changed && state.supports(FeatureLevel::STORAGE)).then(|| {
+    has_changed.then(|| {
         edited(volume, |volume| {
             volume.extensions.protect = protect.map(Box::new);
             volume.extensions.protect_version = version.max(extensions.protect_version);

@@ -10,7 +10,6 @@
 use shoal_raft_store::{Change, State};
 use shoal_types::{
     NodeId, TaskStatus, Timestamp,
-    format::FeatureLevel,
     object::{OperationPhase, OperationSource, PointSource, Task, Volume, VolumeOperation, kind},
 };
 
@@ -58,7 +57,7 @@ impl Job {
             PointSource::Snapshot { node, name } if name == snapshot => Some(*node),
             _ => None,
         });
-        holder.filter(|holder| can_send_snapshot(state, *holder, self.operation.node))
+        holder.filter(|holder| *holder != self.operation.node)
     }
 
     /// Returns the change that records the node's answer, or `None` if the job is obsolete.
@@ -80,12 +79,6 @@ impl Job {
             (Ok(()), _) => entered(volume, OperationPhase::Stopping),
         })
     }
-}
-
-/// Returns whether these are two nodes whose releases can exchange a snapshot.
-pub(crate) fn can_send_snapshot(state: &State, from: NodeId, to: NodeId) -> bool {
-    let level = |id| Some(state.node(&id)?.description.extensions.feature_level);
-    from != to && level(from).min(level(to)) >= Some(FeatureLevel::LIFECYCLE)
 }
 
 /// Returns the volume's operation, unless a failover has made it void.
@@ -201,15 +194,12 @@ pub(crate) fn hold(state: &State, task: &Task) -> Option<String> {
 
 /// Returns the newest record of the anonymous volumes of the task's slot.
 fn inherited_volume<'a>(state: &'a State, task: &Task) -> Option<&'a Volume> {
-    // Below this level no record has an operation, so the scan is not needed.
-    let level = state.cluster()?.extensions.feature_level;
-    if !task.extensions.keeps_anonymous || level < FeatureLevel::STORAGE {
+    if !task.extensions.keeps_anonymous {
         return None;
     }
 
     let prefix = task.anonymous_prefix();
-    let volumes = state.volumes().filter(|v| v.name.starts_with(&prefix));
-    Some(&**volumes.max_by(|a, b| a.name.cmp(&b.name))?)
+    Some(&**state.volumes_with_prefix(&prefix).last()?)
 }
 
 pub(crate) fn waiting_reason(state: &State, volume: &Volume) -> String {

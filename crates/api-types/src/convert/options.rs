@@ -160,11 +160,6 @@ fn apply_group(spec: &mut ServiceSpec) -> Result<()> {
     Ok(())
 }
 
-/// Returns whether any of the labels is an option.
-pub fn has_any(labels: &Labels) -> bool {
-    KNOWN.iter().any(|label| labels.contains_key(*label))
-}
-
 /// Returns whether the labels have error pages, or ask for an automatic rollback.
 pub fn has_response_options(labels: &Labels) -> bool {
     labels.contains_key(AUTO_ROLLBACK) || pages::of(labels).next().is_some()

@@ -71,8 +71,4 @@ object! {
         index: u64 = "Index";
     }
 
-    /// The labels of any spec.
-    Labelled {
-        labels: Map = "Labels";
-    }
 }

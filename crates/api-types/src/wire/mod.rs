@@ -57,7 +57,7 @@ pub use self::{
     audit::*,
     backup::*,
     checks::*,
-    common::{Labelled, Map, Version},
+    common::{Map, Version},
     container::*,
     deployment::*,
     error::*,

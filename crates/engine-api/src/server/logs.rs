@@ -21,7 +21,6 @@ use http::StatusCode;
 use shoal_engine::{Snapshot, clock::now, standalone::Status};
 use shoal_manager::State;
 use shoal_types::{
-    format::FeatureLevel,
     object::{Service, Task},
     spec::{LogDriver, TaskSpec},
     wire::LogOptions,
@@ -107,7 +106,7 @@ pub(super) async fn write_all(
 /// Returns this manager's state if it can follow the logs itself, so that the stream outlives the leader.
 fn state_for_following(backend: &Backend, query: &Query) -> Option<Arc<State>> {
     let state = backend.membership.control()?.local_state();
-    (query.flag("follow") && state.supports(FeatureLevel::OPERATIONS)).then_some(state)
+    query.flag("follow").then_some(state)
 }
 
 fn source(backend: &Backend, is_relayed: bool) -> Source {

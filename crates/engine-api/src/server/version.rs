@@ -9,6 +9,7 @@ use axum::{
 };
 use http::{HeaderName, HeaderValue, Request, Uri, request::Parts, uri::PathAndQuery};
 use shoal_api_types::percent;
+use shoal_types::release::{Release, Unsupported};
 
 use super::{drain::Drained, error::ApiError};
 
@@ -23,13 +24,8 @@ pub(crate) const MIN: ApiVersion = ApiVersion {
     minor: 12,
 };
 
-/// The newest version that every release of Shoal accepts. A request to another node has at most this version in its path.
-pub(super) const COMMON: ApiVersion = ApiVersion {
-    major: 1,
-    minor: 51,
-};
-/// The client's version, in a forwarded request whose path has [`COMMON`]. Older releases ignore it.
-pub(super) const CLIENT_VERSION: HeaderName = HeaderName::from_static("x-shoal-api-version");
+/// The client's version, in a request from a manager of the previous release. Its path has 1.51.
+const CLIENT_VERSION: HeaderName = HeaderName::from_static("x-shoal-api-version");
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct ApiVersion {
@@ -59,7 +55,7 @@ pub(super) async fn negotiate<F: Future<Output = Response>>(
 ) -> Response {
     static SERVER: std::sync::LazyLock<String> =
         std::sync::LazyLock::new(|| format!("Docker/{} (linux)", shoal_api_types::DOCKER_VERSION));
-    let mut response = match unversioned(request.map(Drained::around)) {
+    let mut response = match unversioned(request.map(Drained::around)).and_then(check_client) {
         Ok(request) if request.method() == http::Method::OPTIONS => Body::empty().into_response(),
         Ok(request) => serve(request).await,
         Err(error) => error.into_response(),
@@ -75,6 +71,17 @@ pub(super) async fn negotiate<F: Future<Output = Response>>(
             .insert(name, HeaderValue::from_static(value));
     }
     response
+}
+
+/// Refuses Shoal's own client if its release is too old, because it would ignore what it does not
+/// know of a project. `shoal version` still works.
+fn check_client(request: Request<Body>) -> Result<Request<Body>, ApiError> {
+    let agent = request.headers().get(http::header::USER_AGENT);
+    let version = agent.and_then(|agent| agent.to_str().ok()?.strip_prefix("shoal-cli/"));
+    if version.is_some_and(Release::is_unsupported) && request.uri().path() != "/version" {
+        return Err(ApiError::bad_request(Unsupported::Client.to_string()));
+    }
+    Ok(request)
 }
 
 /// Moves the version from the path into the extensions, for the few handlers that depend on it.
@@ -137,6 +144,20 @@ fn parse(text: &str) -> Option<ApiVersion> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_an_old_client_of_shoal_is_refused() {
+        for (agent, path, is_served) in [
+            ("shoal-cli/0.5.0-dev", "/services", false),
+            ("shoal-cli/0.5.0-dev", "/version", true),
+            ("shoal-cli/0.6.0-dev", "/services", true),
+            ("Go-http-client/0.1", "/services", true),
+        ] {
+            let request = Request::get(path).header(http::header::USER_AGENT, agent);
+            let checked = check_client(request.body(Body::empty()).unwrap());
+            assert_eq!(checked.is_ok(), is_served, "{agent} {path}");
+        }
+    }
 
     #[test]
     fn a_path_with_invalid_utf8_is_rejected() {

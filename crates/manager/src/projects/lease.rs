@@ -30,7 +30,7 @@ pub struct Acquisition {
     pub is_admin: bool,
     /// For a rollback, the ID of the record that it restores.
     pub restore: Option<String>,
-    /// The client's part of the entry in the history. Older clients send none.
+    /// The client's part of the entry in the history.
     pub entry: Option<Box<HistoryEntry>>,
     pub lifetime: LifetimeRequest,
     /// Stored before the first change, so that a killed client cannot hide detached data.
@@ -61,19 +61,10 @@ impl Acquisition {
     /// Also recognises the actions that clients request as deployments.
     fn action(&self) -> Action {
         let cause = self.entry.as_ref().map_or("", |entry| entry.cause.as_str());
-        // The rename of release 0.5.0 takes a lease without a user, only to store aliases.
-        let only_stores_aliases = self.holder.user.is_empty()
-            && self
-                .entry
-                .as_ref()
-                .is_some_and(|entry| entry.changes.is_empty())
-            && !self.data.is_empty()
-            && self.data.iter().all(|entry| !entry.alias.is_empty());
 
         match self.action {
             _ if self.holder.token == caller_name(&self.stack) => Action::Update,
             Action::Deploy if cause.starts_with(deployments::VARIABLE_CAUSE) => Action::Variables,
-            Action::Deploy if only_stores_aliases && self.is_admin => Action::Rename,
             action => action,
         }
     }

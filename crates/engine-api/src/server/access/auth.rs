@@ -1,7 +1,4 @@
 //! The identity of a caller, and how it is passed to other nodes.
-//!
-//! Only a cluster at `FeatureLevel::OPERATIONS` has restricted callers, and an older node cannot connect to such a cluster. So
-//! every node that receives [`IDENTITY`] enforces it.
 
 use std::sync::Arc;
 

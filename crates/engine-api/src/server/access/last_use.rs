@@ -8,7 +8,6 @@ use parking_lot::Mutex;
 use shoal_engine::clock::now;
 use shoal_types::{
     Id,
-    format::FeatureLevel,
     object::{Token, kind},
 };
 use tokio::time::Instant;
@@ -39,7 +38,7 @@ impl Reports {
         caller: &Caller,
     ) -> Option<Request<Body>> {
         let (id, state) = (caller.token_id()?, membership.control()?.local_state());
-        if !is_outdated(state.get(id)?) || !state.supports(FeatureLevel::LIFECYCLE) {
+        if !is_outdated(state.get(id)?) {
             return None;
         }
 

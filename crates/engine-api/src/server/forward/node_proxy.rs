@@ -8,7 +8,6 @@ use http::{HeaderMap, HeaderName, StatusCode};
 use shoal_manager::{State, export_source, volume_owner};
 use shoal_types::{
     ContainerId, NodeId, TaskState,
-    format::FeatureLevel,
     object::{Task, TaskSlot},
 };
 
@@ -108,13 +107,6 @@ pub(in crate::server) async fn locate_volume(
     };
     if node.id == backend.managed_swarm()?.node {
         return Ok(None);
-    }
-    if node.description.extensions.feature_level < FeatureLevel::DATA {
-        let hostname = &node.description.hostname;
-        let message = format!(
-            "node {hostname} runs a release that cannot export or import volumes: upgrade that node first"
-        );
-        return Err(ApiError::new(StatusCode::NOT_IMPLEMENTED, message));
     }
     Ok(Some(node.id))
 }

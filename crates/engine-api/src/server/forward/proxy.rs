@@ -12,7 +12,7 @@ use hyper_util::rt::TokioIo;
 use shoal_types::NodeId;
 use tokio::io::{AsyncRead, AsyncWrite, copy_bidirectional_with_sizes};
 
-use crate::server::version::{ApiVersion, CLIENT_VERSION, COMMON};
+use crate::server::version::ApiVersion;
 
 /// Set by a manager to ask the leader to forward the request to the named node.
 pub(in crate::server) const ON_NODE: HeaderName = HeaderName::from_static("x-shoal-node");
@@ -51,9 +51,6 @@ pub(in crate::server) async fn send(
     remove_hop_by_hop(headers, client.is_some());
     let host = HeaderValue::from_static("api.shoal.localhost");
     headers.insert(header::HOST, host);
-    if let Some(Ok(version)) = version.map(|version| HeaderValue::try_from(version.to_string())) {
-        headers.insert(CLIENT_VERSION, version);
-    }
     headers.remove(ON_NODE);
     if let Some(Ok(node)) = on_node.map(|node| HeaderValue::from_str(node.as_str())) {
         headers.insert(ON_NODE, node);
@@ -118,10 +115,10 @@ fn remove_hop_by_hop(headers: &mut HeaderMap, keep_upgrade: bool) {
     }
 }
 
-/// Returns the path and query of `uri`, with the version prefix that the client sent, lowered to one that every node accepts.
+/// Returns the path and query of `uri`, with the version prefix that the client sent.
 fn versioned(uri: &Uri, version: Option<&ApiVersion>) -> Uri {
     let target = uri.path_and_query().map_or("/", |target| target.as_str());
-    let prefix = version.map(|version| format!("/v{}", COMMON.min(*version)));
+    let prefix = version.map(|version| format!("/v{version}"));
     let target = prefix.unwrap_or_default() + target;
     target.parse().unwrap_or_else(|_| uri.clone())
 }
@@ -141,11 +138,11 @@ mod tests {
     use crate::server::version::MAX;
 
     #[test]
-    fn a_forwarded_request_uses_an_api_version_that_older_nodes_accept() {
+    fn a_forwarded_request_keeps_its_api_version() {
         let uri = Uri::from_static("http://host/containers/web.1/logs?stdout=1&tail=5");
         let uri = with_path(&uri, "/containers/0707/logs");
         let expected = "/containers/0707/logs?stdout=1&tail=5";
         assert_eq!(versioned(&uri, None), expected);
-        assert_eq!(versioned(&uri, Some(&MAX)), *format!("/v1.51{expected}"));
+        assert_eq!(versioned(&uri, Some(&MAX)), *format!("/v{MAX}{expected}"));
     }
 }

@@ -2,23 +2,21 @@
 
 use std::{ops::RangeInclusive, time::Duration};
 
-use axum::{Extension, extract::Path, response::Response};
+use axum::extract::Path;
 use http::StatusCode;
 use shoal_manager::{alert_headers, alert_receiver, test_alert};
 use shoal_types::{
     Id,
-    format::FeatureLevel,
     object::{Alert, AlertFormat, AlertState, kind},
 };
 
-use super::{feature_gate, named};
+use super::named;
 use crate::{
     server::{
         backend::Backend,
         body::Json,
         error::{ApiError, ApiResult},
         find,
-        forward::leader_proxy::LeaderRequest,
     },
     wire,
 };
@@ -32,21 +30,6 @@ pub(crate) async fn list(backend: Backend) -> ApiResult<Json<Vec<wire::Alert>>> 
     let state = backend.manager()?.state().await?;
     let alerts = state.list::<kind::Alert>().map(|alert| describe(alert));
     Ok(Json(alerts.collect()))
-}
-
-/// Forwards a new alert if all nodes support its options. An older leader would ignore headers.
-pub(crate) async fn gate(
-    backend: Backend,
-    Extension(leader): Extension<LeaderRequest>,
-) -> ApiResult<Response> {
-    let spec = wire::json::from_slice::<wire::AlertSpec>(leader.body()).unwrap_or_default();
-    let level = if spec.headers.is_empty() {
-        parse_format(&spec.format).map_or(FeatureLevel::OPERATIONS, AlertFormat::level)
-    } else {
-        FeatureLevel::HOSTING
-    };
-    feature_gate::require(&backend, level)?;
-    leader.send().await
 }
 
 pub(crate) async fn create(

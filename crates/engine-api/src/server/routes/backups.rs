@@ -12,13 +12,11 @@ use shoal_manager::{
     data_without_backup, is_complete_point, is_retained,
 };
 use shoal_types::{
-    format::FeatureLevel,
     object::{BackupRecord, BackupSettings, PROJECT_BACKUP, RecoveryFile, kind},
     spec::{BackupTimes, Retention},
     wire::backup::{Progress, Target},
 };
 
-use super::feature_gate;
 use crate::{
     server::{
         backend::Backend,
@@ -34,23 +32,11 @@ use crate::{
 /// The time that the leader gets for a request that runs restic.
 const RESTIC_TIMEOUT: Duration = Duration::from_hours(1);
 
-/// Forwards a request that the leader answers from its memory.
-pub(crate) async fn gate(
-    backend: Backend,
-    Extension(leader): Extension<LeaderRequest>,
-) -> ApiResult<Response> {
-    feature_gate::require(&backend, FeatureLevel::STORAGE)?;
-    leader.send().await
-}
-
 /// Forwards a request that waits for the target.
-pub(crate) async fn slow_gate(
-    backend: Backend,
-    Extension(mut leader): Extension<LeaderRequest>,
-) -> ApiResult<Response> {
+pub(crate) async fn slow(Extension(mut leader): Extension<LeaderRequest>) -> ApiResult<Response> {
     leader.require_leader();
     leader.extend_timeout(RESTIC_TIMEOUT);
-    gate(backend, Extension(leader)).await
+    leader.send().await
 }
 
 pub(crate) async fn overview(backend: Backend) -> ApiResult<Json<wire::BackupOverview>> {
@@ -110,7 +96,6 @@ pub(crate) async fn run(
     let mut runs = backups(&backend)?
         .request(request.names, request.accept_size)
         .await?;
-    // The client of release 0.4.0 looks for each name among the volumes.
     runs.retain(|name, _| request.projects || !name.starts_with(PROJECT_BACKUP));
     Ok(Json(runs))
 }

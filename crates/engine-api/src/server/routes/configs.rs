@@ -1,13 +1,13 @@
 //! The handlers of configs, which also present deployments and leases as configs.
 //!
-//! A client of release 0.3.0 looks for them among the configs of its stack. `stack rm`, including
-//! Docker's, removes them with those configs. Other lists show only the users' configs.
+//! Docker's `stack rm` removes the configs that have the stack's label, and so also the project's
+//! history. Other lists show only the users' configs.
 
 use axum::extract::Path;
 use http::StatusCode;
-use shoal_manager::{ControlError, projects::deployments::configs};
+use shoal_manager::projects::deployments::configs;
 use shoal_types::{
-    object::{AnyNamed, Kind, is_deployment_config, kind::Config},
+    object::{Kind, is_deployment_config, kind::Config},
     spec::STACK_LABEL,
 };
 
@@ -58,28 +58,6 @@ pub(crate) async fn inspect(
     shown
         .map(Json)
         .ok_or_else(|| ApiError::not_found("config", &id))
-}
-
-pub(crate) async fn create(
-    backend: Backend,
-    caller: Caller,
-    Json(spec): Json<wire::SecretSpec>,
-) -> ApiResult<(StatusCode, Json<wire::Created>)> {
-    let manager = backend.manager()?;
-    if is_deployment_config(&spec.labels)
-        && let Some((config, object)) = configs::find(&*manager.basis().await?, &spec.name)
-        && caller.sees(&config.labels)
-    {
-        // The older client waits for the lease to expire, unless its holder has given up.
-        if !matches!(&object, AnyNamed::Lease(lease) if lease.body.renewed_at.is_none()) {
-            let (kind, name) = (Kind::Config, spec.name);
-            return Err(ControlError::NameConflict { kind, name }.into());
-        }
-        let created = named::create::<Config>(backend, caller, Json(spec)).await?;
-        manager.remove_named(object).await?;
-        return Ok(created);
-    }
-    named::create::<Config>(backend, caller, Json(spec)).await
 }
 
 pub(crate) async fn remove(

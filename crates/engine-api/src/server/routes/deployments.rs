@@ -9,20 +9,20 @@ use shoal_manager::{
     State,
     projects::{
         activity,
-        deployments::{self, Outcome, configs, data},
+        deployments::{self, Outcome, data},
         lease::{Acquisition, LeaseRequest},
     },
 };
 use shoal_types::{
-    format::FeatureLevel,
+    Id,
     object::{
-        Deployer, Deployment, DeploymentState, HOLDER_LABEL, HistoryResult, Kind, Lease, LeaseId,
+        Deployer, Deployment, DeploymentState, HistoryResult, Kind, Lease, LeaseId, NamedKind,
         Service, kind,
     },
-    spec::{STACK_LABEL, stack_of},
+    spec::{FileReference, STACK_LABEL, stack_of},
 };
 
-use super::{deployment_history, deployment_record::check_names, services};
+use super::{deployment_history, services};
 use crate::{
     convert,
     server::{
@@ -64,8 +64,6 @@ pub(crate) async fn list(
     let stack = query.text("stack");
     check_stack(&caller, "stack", stack)?;
     let state = backend.manager()?.state().await?;
-    let admitted = state.admit(FeatureLevel::PROJECTS);
-    admitted.map_err(|error| ApiError::new(StatusCode::NOT_IMPLEMENTED, error.to_string()))?;
 
     let records = deployments::records(&state, stack);
     let records: Vec<_> = records.iter().filter_map(|record| show(record)).collect();
@@ -118,15 +116,26 @@ fn show(record: &Deployment) -> Option<wire::DeploymentRecord> {
     })
 }
 
-fn show_lease(state: &State, stack: &str) -> Option<wire::Lease> {
-    if let Some(config) = configs::lease(state, stack) {
-        return Some(wire::Lease {
-            version: convert::version(&config.meta),
-            holder: config.labels.get(HOLDER_LABEL)?.clone(),
-            ..wire::Lease::default()
-        });
+/// A rollback finds a removed secret or config by its name, so a reference must have the name of the
+/// object that was checked.
+fn check_names<K: NamedKind>(state: &State, files: &[FileReference<Id<K>>]) -> ApiResult<()> {
+    for file in files {
+        if let Some(found) = state.get::<K>(file.id)
+            && !found.name.eq_ignore_ascii_case(&file.name)
+        {
+            let message = format!(
+                "access denied: the recorded deployment refers to {} {} by the name {}",
+                K::KIND,
+                found.name,
+                file.name
+            );
+            return Err(ApiError::new(StatusCode::FORBIDDEN, message));
+        }
     }
+    Ok(())
+}
 
+fn show_lease(state: &State, stack: &str) -> Option<wire::Lease> {
     let lease = state.get_by_name::<kind::Lease>(stack)?;
     // Unlike a deployment, another action leaves nothing behind when its client disappears.
     let is_held = lease.body.renewed_at.is_some()

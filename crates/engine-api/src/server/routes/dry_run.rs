@@ -70,10 +70,11 @@ pub(super) async fn check(
         can_encrypt: state
             .nodes()
             .all(|node| node.description.extensions.tunnel_key.is_some()),
-        supports_projects: state.supports(shoal_types::format::FeatureLevel::PROJECTS),
-        supports_checks: state.supports(shoal_types::format::FeatureLevel::HOSTING),
-        supports_storage: state.supports(shoal_types::format::FeatureLevel::STORAGE),
-        supports_changes: state.supports(shoal_types::format::FeatureLevel::CHANGES),
+        // The client of the previous release still reads these four.
+        supports_projects: true,
+        supports_checks: true,
+        supports_storage: true,
+        supports_changes: true,
         traefik_labels: super::route_labels::reads_traefik_labels(&state),
         cdi_devices: devices.into_iter().cloned().collect(),
         ..wire::DeploymentVerdict::default()

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, str::FromStr};
 
-use axum::{Extension, response::Response};
+use axum::response::Response;
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use http::StatusCode;
@@ -15,46 +15,24 @@ use shoal_manager::{
     access::{Object, ObjectKind, Target},
 };
 use shoal_types::{
-    format::FeatureLevel,
     object::{Task, TaskSlot},
     spec::stack_of,
     wire::LogSearch,
 };
 
-use super::feature_gate;
 use crate::{
     server::{
         access::auth::{Caller, Permission},
         backend::Backend,
         error::{ApiError, ApiResult},
-        forward::leader_proxy::LeaderRequest,
         query::Query,
         stream::response,
     },
-    swarm::SwarmState,
     wire::{LogEntry, json},
 };
 
 const MAX_SERVICES: usize = 256;
 const ENTRIES_PER_CHUNK: usize = 32;
-
-/// Only the leader must support the search. It reports the other nodes that are too old.
-pub(crate) async fn gate(
-    backend: Backend,
-    Extension(mut leader): Extension<LeaderRequest>,
-) -> ApiResult<Response> {
-    if let SwarmState::Active(swarm) = backend.membership.swarm()
-        && let Some(control) = backend.membership.control()
-        && let state = control.local_state()
-        && let Some(node) = swarm.leader.and_then(|id| state.node(&id))
-        && node.description.extensions.feature_level < FeatureLevel::WORKFLOWS
-    {
-        feature_gate::require(&backend, FeatureLevel::WORKFLOWS)?;
-    }
-
-    leader.require_leader();
-    leader.send().await
-}
 
 pub(crate) async fn search(backend: Backend, caller: Caller, query: Query) -> ApiResult<Response> {
     let mut search = parse(&query)?;

@@ -3,7 +3,7 @@
 use axum::extract::Path;
 use http::StatusCode;
 use serde::{Serialize, de::DeserializeOwned};
-use shoal_manager::{Confinement, ControlError, State};
+use shoal_manager::{ControlError, State};
 use shoal_types::{
     Id,
     object::{AnyNamed, Named, NamedKind},
@@ -37,12 +37,8 @@ pub(crate) trait Resource: NamedKind {
     /// name.
     fn update(old: &Named<Self>, spec: Self::Spec, replace: bool) -> ApiResult<Named<Self>>;
     fn inspect(object: &Named<Self>) -> Self::Inspect;
-    /// Checks the content of an object that a deploy token stores, and adds the labels that the cluster maintains.
-    fn admit(
-        object: &mut Named<Self>,
-        state: &State,
-        confinement: Option<Confinement<'_>>,
-    ) -> ApiResult<()>;
+    /// Checks an object before it is created or updated.
+    fn admit(object: &Named<Self>) -> ApiResult<()>;
 
     /// Returns the object as `caller` may see it, or `None` if it is hidden from the caller.
     fn inspect_as(object: &Named<Self>, caller: &Caller) -> Option<Self::Inspect> {
@@ -112,11 +108,11 @@ pub(super) fn new_object<K: Resource>(
     caller: &Caller,
     spec: K::Spec,
 ) -> ApiResult<AnyNamed> {
-    let mut object = K::create(Id::from_random(rand::random()), spec)?;
+    let object = K::create(Id::from_random(rand::random()), spec)?;
     if let Some(confinement) = caller.confinement() {
         confinement.new_object(state, K::KIND, &object.name, &object.labels)?;
     }
-    K::admit(&mut object, state, caller.confinement())?;
+    K::admit(&object)?;
     validated(object)
 }
 
@@ -147,11 +143,11 @@ pub(crate) async fn update<K: Resource>(
         let (kind, id) = (K::KIND, old.id.to_string());
         return Err(ControlError::OutOfSequence { kind, id }.into());
     }
-    let mut new = K::update(old, spec, query.flag("replace"))?;
+    let new = K::update(old, spec, query.flag("replace"))?;
     if let Some(confinement) = confinement {
         confinement.labels(K::KIND, &new.labels)?;
-        K::admit(&mut new, &state, Some(confinement))?;
     }
+    K::admit(&new)?;
     let write = if new.id == old.id {
         manager.update_named(version, new.into())
     } else {

@@ -9,16 +9,13 @@ use http::{HeaderMap, StatusCode};
 use shoal_api_types::channel::{Channel, Event, Message};
 use shoal_engine::{Command, Ended, Engine, Foreground, runtime::TerminalSize, standalone::Status};
 use shoal_manager::{OneOffCommand, one_off_job, undeployed_job};
-use shoal_types::{
-    ContainerId, ServiceId, TaskState, format::FeatureLevel, object::Kind, text::error_chain,
-};
+use shoal_types::{ContainerId, ServiceId, TaskState, object::Kind, text::error_chain};
 use tokio::{
     io::AsyncWriteExt,
     time::{Duration, sleep, timeout},
 };
 
 use super::{
-    feature_gate,
     images::cluster::{describe_image, set_origin},
     services::{Resolve, check_runnable},
 };
@@ -41,18 +38,13 @@ use crate::{
 const PREPARE_TIME: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-pub(crate) async fn gate(
+pub(crate) async fn forward(
     backend: Backend,
     caller: Caller,
     Extension(mut leader): Extension<LeaderRequest>,
 ) -> ApiResult<Response> {
-    feature_gate::require(&backend, FeatureLevel::WORKFLOWS)?;
-
     // The leader reports an invalid body.
     let request = wire::json::from_slice::<wire::OneOffRequest>(leader.body()).unwrap_or_default();
-    if request.spec.is_some() {
-        feature_gate::require(&backend, FeatureLevel::CHANGES)?;
-    }
     describe_image(
         &backend,
         &caller,

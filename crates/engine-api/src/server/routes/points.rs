@@ -1,19 +1,15 @@
 //! The restore points of projects. See [`shoal_manager::projects::points`].
 
-use axum::{Extension, extract::Path, response::Response};
+use axum::extract::Path;
 use shoal_manager::projects::{
     points::{Listed, Request, Selector},
     stacks::is_down,
 };
-use shoal_types::{
-    format::FeatureLevel,
-    object::{Deployer, PointCause, RestorePhase, kind},
-};
+use shoal_types::object::{Deployer, PointCause, RestorePhase, kind};
 
 use super::{
-    backups,
     deployments::{check_stack, check_text},
-    feature_gate, restore_hazards,
+    restore_hazards,
     volume_snapshots::storage,
 };
 use crate::{
@@ -22,19 +18,10 @@ use crate::{
         backend::Backend,
         body::Json,
         error::{ApiError, ApiResult},
-        forward::leader_proxy::LeaderRequest,
         query::Query,
     },
     wire,
 };
-
-pub(crate) async fn gate(
-    backend: Backend,
-    leader: Extension<LeaderRequest>,
-) -> ApiResult<Response> {
-    feature_gate::require(&backend, FeatureLevel::CHANGES)?;
-    backups::slow_gate(backend, leader).await
-}
 
 pub(crate) async fn list(
     backend: Backend,

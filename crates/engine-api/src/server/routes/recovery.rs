@@ -5,9 +5,9 @@ use std::time::Duration;
 use axum::{Extension, response::Response};
 use futures_util::FutureExt as _;
 use shoal_manager::{RecoveryPlan, RecoveryRequest, RecoverySource, State};
-use shoal_types::{NodeId, format::FeatureLevel, object::RecoveryFile};
+use shoal_types::{NodeId, object::RecoveryFile};
 
-use super::{feature_gate, host_paths};
+use super::host_paths;
 use crate::{
     server::{
         backend::Backend,
@@ -22,11 +22,9 @@ use crate::{
 /// The leader responds when it has downloaded all images.
 const TIMEOUT: Duration = Duration::from_hours(6);
 
-pub(crate) async fn gate(
-    backend: Backend,
+pub(crate) async fn forward(
     Extension(mut leader): Extension<LeaderRequest>,
 ) -> ApiResult<Response> {
-    feature_gate::require(&backend, FeatureLevel::STORAGE)?;
     leader.extend_timeout(TIMEOUT);
     leader.send().await
 }

@@ -1,17 +1,16 @@
 //! Replaces the registry credentials of a service or a project, which Docker's API cannot do. Unlike
 //! an update, that runs no job again and keeps the previous spec.
 
-use axum::{Extension, extract::Path, response::Response};
+use axum::extract::Path;
 use http::HeaderMap;
 use shoal_engine::image::RegistryAuth;
 use shoal_manager::{ControlError, State, projects::logins};
 use shoal_types::{
-    format::FeatureLevel,
     object::Kind,
     spec::{ServiceSpec, check_stack_name, stack_of},
 };
 
-use super::{feature_gate, volume_snapshots::storage};
+use super::volume_snapshots::storage;
 use crate::{
     server::{
         access::auth::Caller,
@@ -19,7 +18,6 @@ use crate::{
         body::{Json, registry_auth},
         error::{ApiError, ApiResult},
         find,
-        forward::leader_proxy::LeaderRequest,
         query::Query,
     },
     wire,
@@ -27,14 +25,6 @@ use crate::{
 
 const MAX_BYTES: usize = 64 << 10;
 const MAX_LOGIN: usize = 8 << 10;
-
-pub(super) async fn forward(
-    backend: Backend,
-    Extension(leader): Extension<LeaderRequest>,
-) -> ApiResult<Response> {
-    feature_gate::require(&backend, FeatureLevel::HOSTING)?;
-    leader.send().await
-}
 
 pub(super) async fn set(
     backend: Backend,

@@ -14,15 +14,13 @@ use shoal_manager::{
     retirement::{self, Action, Inventory},
 };
 use shoal_types::{
-    NodeId, Timestamp,
-    format::FeatureLevel,
-    host_path,
+    NodeId, Timestamp, host_path,
     object::{Node, NodeState},
     wire::SnapshotKind,
 };
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{feature_gate, volume_snapshots::storage};
+use super::volume_snapshots::storage;
 use crate::{
     server::{
         backend::Backend,
@@ -46,7 +44,6 @@ pub(crate) async fn forward(
     query: Query,
     Extension(mut leader): Extension<LeaderRequest>,
 ) -> ApiResult<Response> {
-    feature_gate::require(&backend, FeatureLevel::CHANGES)?;
     let request: wire::RetireRequest = json::from_slice(leader.body()).unwrap_or_default();
     leader.extend_timeout(NODE_TIMEOUT);
     if !request.finish || query.flag("dryRun") {

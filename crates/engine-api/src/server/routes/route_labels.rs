@@ -2,9 +2,8 @@
 
 use shoal_manager::{DryRun, State};
 use shoal_types::{
-    format::FeatureLevel,
     object::Service,
-    spec::{Route, ServiceSpec, stack_of},
+    spec::{ServiceSpec, stack_of},
 };
 
 use crate::{
@@ -15,7 +14,7 @@ use crate::{
 
 /// Returns whether `labels` has the same route labels as `current`, in which they define no routes. Releases without routes
 /// accepted any label.
-pub(super) fn are_inherited(current: &Service, labels: &Map) -> bool {
+fn are_inherited(current: &Service, labels: &Map) -> bool {
     current.spec.extensions.routes.is_empty()
         && options::route_labels(&current.spec.labels).eq(options::route_labels(labels))
 }
@@ -86,22 +85,13 @@ pub(super) fn reads_traefik_labels(state: &State) -> bool {
     cluster.is_some_and(|cluster| cluster.extensions.router.traefik_labels)
 }
 
-/// An older manager may become the leader, and must then accept the stored labels.
-fn traefik_routes(state: &State, labels: &Map) -> convert::Result<Vec<Route>> {
-    if state.supports(FeatureLevel::CHANGES) {
-        traefik::routes(labels)
-    } else {
-        traefik::routes_before_changes(labels)
-    }
-}
-
 fn apply_traefik(
     state: &State,
     current: Option<&Service>,
     spec: &mut ServiceSpec,
 ) -> convert::Result<Option<String>> {
     if reads_traefik_labels(state) {
-        spec.extensions.routes = traefik_routes(state, &spec.labels)?;
+        spec.extensions.routes = traefik::routes(&spec.labels)?;
         resolve_forward_auth(state, current, spec);
         let mut routes = spec.extensions.routes.iter();
         let narrower = routes.find(|route| {
@@ -134,7 +124,7 @@ pub(super) fn traefik_warnings(state: &State, is_enabled: bool) -> Vec<String> {
         } else if !spec.extensions.routes.is_empty() {
             return None;
         } else {
-            match traefik_routes(state, &spec.labels) {
+            match traefik::routes(&spec.labels) {
                 Ok(routes) if routes.is_empty() => return None,
                 Ok(_) => "gets its routes at its next update".to_owned(),
                 Err(error) => format!("cannot be updated with its current labels: {error}"),

@@ -1,16 +1,15 @@
 //! The API's representation of secrets and configs. The handlers are in [`super::named`].
 
 use http::StatusCode;
-use shoal_manager::{Confinement, State, access::ObjectKind, variables::pattern_for};
+use shoal_manager::{access::ObjectKind, variables::pattern_for};
 use shoal_types::{
     Id,
-    object::{DEPLOYMENT_LABEL, File, Kind, Named, NamedKind, kind},
+    object::{
+        DEPLOYMENT_LABEL, File, HOLDER_LABEL, Kind, Named, NamedKind, is_deployment_config, kind,
+    },
 };
 
-use super::{
-    deployment_record,
-    named::{self, Resource},
-};
+use super::named::{self, Resource};
 use crate::{
     convert::{self, SpecError},
     server::{
@@ -82,15 +81,14 @@ impl<K: FileKind> Resource for K {
         Self::create(Id::from_random(rand::random()), spec)
     }
 
-    fn admit(
-        object: &mut Named<K>,
-        state: &State,
-        confinement: Option<Confinement<'_>>,
-    ) -> ApiResult<()> {
-        if K::IS_SECRET || !object.labels.contains_key(DEPLOYMENT_LABEL) {
+    /// A rollback would run a config with these labels as a recorded deployment.
+    fn admit(object: &Named<K>) -> ApiResult<()> {
+        if K::IS_SECRET || !is_deployment_config(&object.labels) {
             return Ok(());
         }
-        deployment_record::admit(state, confinement, &mut object.labels, &object.body.data)
+        let message =
+            format!("the labels {DEPLOYMENT_LABEL} and {HOLDER_LABEL} are reserved: remove them");
+        Err(ApiError::bad_request(message).with_field("Labels"))
     }
 
     /// Omits the data of a config unless the caller may see credentials. The records of `shoal deploy` contain environments.

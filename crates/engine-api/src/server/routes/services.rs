@@ -16,7 +16,6 @@ use shoal_types::{
 };
 
 use super::{
-    deployment_record,
     images::cluster::{is_substituted, is_token_build, pin_newest_build, set_origin},
     registry_auth::add_login,
     route_labels,
@@ -97,6 +96,17 @@ fn mode_name(mode: ServiceMode) -> &'static str {
         ServiceMode::ReplicatedJob { .. } => "replicated-job",
         ServiceMode::GlobalJob => "global-job",
     }
+}
+
+/// Returns the marks that a rollback or an undo restores with `service`. The lease has them.
+fn restored_marks(
+    state: &Cluster,
+    lease: Option<shoal_types::object::LeaseId>,
+    service: &str,
+) -> ApiResult<Option<shoal_types::Confined>> {
+    let Some(id) = lease else { return Ok(None) };
+    let lease = state.get(id).ok_or_else(ApiError::lease_lost)?;
+    Ok(lease.body.mark_of(service).cloned())
 }
 
 pub(super) fn show(
@@ -216,9 +226,7 @@ pub(crate) async fn create(
     if let Some(confinement) = caller.confinement() {
         confinement.service(&state, &spec)?;
         confinement.mark(None, &mut spec);
-    } else if let Some(recorded) =
-        deployment_record::restored(&state, backend.lease, &query, &spec)?
-    {
+    } else if let Some(recorded) = restored_marks(&state, backend.lease, &spec.name)? {
         mark_restored(&recorded, None, &mut spec);
     }
     if backend.lease.is_some() {
@@ -329,9 +337,7 @@ pub(crate) async fn update(
             if !has_own_auth {
                 limit_stored_credentials(service, &mut spec);
             }
-        } else if let Some(recorded) =
-            deployment_record::restored(&state, backend.lease, &query, &spec)?
-        {
+        } else if let Some(recorded) = restored_marks(&state, backend.lease, &spec.name)? {
             let adds_image = mark_restored(&recorded, Some(&service.spec), &mut spec);
             if adds_image && !has_own_auth {
                 limit_stored_credentials(service, &mut spec);

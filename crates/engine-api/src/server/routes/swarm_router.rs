@@ -8,10 +8,7 @@ use axum::{
 };
 use http::{StatusCode, header};
 use shoal_engine::clock::now;
-use shoal_types::{
-    format::FeatureLevel,
-    object::{AcmeSettings, ListenerSettings, RouterSettings, kind},
-};
+use shoal_types::object::{AcmeSettings, ListenerSettings, RouterSettings, kind};
 
 use super::{
     route_labels,
@@ -103,11 +100,7 @@ pub(crate) async fn inspect(backend: Backend) -> ApiResult<Json<wire::Router>> {
             cluster.extensions.router.clone(),
             &cluster.extensions.router_listener,
         ),
-        check_token: if state.supports(FeatureLevel::HOSTING) {
-            shoal_manager::check_token(&state)
-        } else {
-            String::new()
-        },
+        check_token: shoal_manager::check_token(&state),
         nodes: nodes.collect(),
         local_ca: local_ca.map(|ca| ca.chain.clone()).unwrap_or_default(),
     }))

@@ -8,7 +8,7 @@ use shoal_types::object::kind;
 use super::{
     alerts, api_access, audit, backups, balance, build, checks, configs,
     containers::{self, exec, files, inspect, lifecycle, stats, streams, websocket},
-    deployment_history, deployments, dry_run, failover, feature_gate, follow, forks, host_paths,
+    deployment_history, deployments, dry_run, failover, follow, forks, host_paths,
     images::{self, cluster, transfer},
     log_search, logins, maintenance, metrics, migration, named, networks, nodes, one_off, overview,
     plugins, points, port_forward, recovery, registry_auth, retirement, services, stacks, swarm,
@@ -150,17 +150,17 @@ pub(in crate::server) fn routes() -> Vec<Route> {
         POST   "/plugins/{*name}/push"            Node,        Admin   => unsupported("pushing plugins");
         POST   "/plugins/{*name}/upgrade"         Node,        Admin   => unsupported("upgrading plugins");
 
-        POST   "/swarm/init"                      Node,        Admin   => swarm::init;
-        POST   "/swarm/join"                      Node,        Admin   => swarm::join;
-        POST   "/swarm/leave"                     Node,        Admin   => swarm::leave;
-        POST   "/swarm/unlock"                    Node,        Admin   => swarm::unlock;
-        GET    "/swarm"                           Cluster,     Admin   => swarm::inspect;
-        GET    "/swarm/unlockkey"                 Cluster,     Admin   => swarm::unlock_key;
-        POST   "/swarm/update"             both(feature_gate::options), Admin   => swarm::update;
-        POST   "/swarm/reset-clock"        both(feature_gate::hosting), Admin   => swarm::reset_clock;
-        POST   "/swarm/recover"            both(recovery::gate),        Admin   => recovery::recover;
-        POST   "/swarm/check"                     Cluster,     Deploy(Filtered) => dry_run::check;
-        POST   "/host-paths/check"                Node,        Admin   => host_paths::check;
+        POST   "/swarm/init"        Node,                      Admin            => swarm::init;
+        POST   "/swarm/join"        Node,                      Admin            => swarm::join;
+        POST   "/swarm/leave"       Node,                      Admin            => swarm::leave;
+        POST   "/swarm/unlock"      Node,                      Admin            => swarm::unlock;
+        GET    "/swarm"             Cluster,                   Admin            => swarm::inspect;
+        GET    "/swarm/unlockkey"   Cluster,                   Admin            => swarm::unlock_key;
+        POST   "/swarm/update"      both(swarm::forward_spec), Admin            => swarm::update;
+        POST   "/swarm/reset-clock" Cluster,                   Admin            => swarm::reset_clock;
+        POST   "/swarm/recover"     both(recovery::forward),   Admin            => recovery::recover;
+        POST   "/swarm/check"       Cluster,                   Deploy(Filtered) => dry_run::check;
+        POST   "/host-paths/check"  Node,                      Admin            => host_paths::check;
 
         GET    "/swarm/deployments"               Cluster,     Deploy(Filtered) => deployments::list;
         GET    "/swarm/deployments/history"       Cluster,     Read(Filtered) => deployment_history::list;
@@ -168,97 +168,97 @@ pub(in crate::server) fn routes() -> Vec<Route> {
         POST   "/swarm/leases/{id}/renew"         Cluster,     Deploy(Filtered) => deployments::renew;
         POST   "/swarm/leases/{id}/release"       Cluster,     Deploy(Filtered) => deployments::release;
 
-        GET    "/swarm/stacks"                Cluster,                       Inspect(Filtered) => stacks::list;
-        GET    "/swarm/stacks/{name}/expiry"  Cluster,                       Deploy(Filtered) => stacks::plan_expiry;
-        GET    "/swarm/stacks/{name}/images"  Cluster,                       Read(Filtered)   => updates::images;
-        GET    "/swarm/stacks/{name}/removal" both(feature_gate::workflows), Deploy(Filtered) => stacks::removal;
-        POST   "/swarm/stacks/{name}/removal" both(feature_gate::workflows), Deploy(Filtered) => stacks::remove;
-        GET    "/swarm/stacks/{name}/fork"    Cluster,                       Deploy(Filtered) => forks::status;
-        POST   "/swarm/stacks/{name}/fork"    both(points::gate),            Deploy(Filtered) => forks::create;
-        POST   "/swarm/stacks/{name}/fork/renewal" Cluster,                  Deploy(Filtered) => forks::renew;
-        POST   "/swarm/stacks/{name}/checks"       Cluster,                  Deploy(Filtered) => checks::check;
-        POST   "/swarm/stacks/{name}/acceptance"   Cluster,                  Deploy(Filtered) => checks::accept;
-        GET    "/swarm/image-traits"               Node,                     Deploy(Filtered) => transfer::traits;
-        GET    "/swarm/stacks/{name}/points"  both(points::gate),            Admin            => points::list;
-        POST   "/swarm/stacks/{name}/points"  both(points::gate),            Deploy(Filtered) => points::create;
-        GET    "/swarm/stacks/{name}/restore" both(backups::gate),           Admin            => points::status;
-        POST   "/swarm/stacks/{name}/restore" both(points::gate),            Admin            => points::restore;
-        DELETE "/swarm/stacks/{name}/restore" both(points::gate),            Admin            => points::cancel;
-        GET    "/swarm/stacks/{name}/follow"  Cluster,                       Read(Filtered)   => follow::status;
-        POST   "/swarm/stacks/{name}/follow"  both(points::gate),            Admin            => follow::start;
-        DELETE "/swarm/stacks/{name}/follow"  both(points::gate),            Admin            => follow::end;
-        POST   "/swarm/stacks/{name}/follow/keys" both(points::gate),        Admin            => follow::keys;
-        POST   "/swarm/stacks/{name}/follow/plan" both(points::gate),        Admin            => follow::plan;
-        POST   "/swarm/stacks/{name}/logins/{registry}" Cluster,             Admin            => registry_auth::log_in;
-        DELETE "/swarm/stacks/{name}/logins/{registry}" Cluster,             Admin            => registry_auth::log_out;
-        POST   "/swarm/stacks/{name}/sync"    both(points::gate),            Deploy(Filtered) => follow::sync;
-        POST   "/swarm/stacks/{name}/sync/plan" both(points::gate), Deploy(Filtered) => follow::plan_sync;
-        GET    "/swarm/variables"                 Cluster,     Deploy(Filtered) => variables::list;
-        POST   "/swarm/variables/check"           Cluster,     Deploy(Filtered) => variables::check;
-        POST   "/swarm/variables/update"          Cluster,     Deploy(Filtered) => variables::update;
+        GET    "/swarm/stacks"                          Cluster,             Inspect(Filtered) => stacks::list;
+        GET    "/swarm/stacks/{name}/expiry"            Cluster,             Deploy(Filtered)  => stacks::plan_expiry;
+        GET    "/swarm/stacks/{name}/images"            Cluster,             Read(Filtered)    => updates::images;
+        GET    "/swarm/stacks/{name}/removal"           Cluster,             Deploy(Filtered)  => stacks::removal;
+        POST   "/swarm/stacks/{name}/removal"           Cluster,             Deploy(Filtered)  => stacks::remove;
+        GET    "/swarm/stacks/{name}/fork"              Cluster,             Deploy(Filtered)  => forks::status;
+        POST   "/swarm/stacks/{name}/fork"              both(backups::slow), Deploy(Filtered)  => forks::create;
+        POST   "/swarm/stacks/{name}/fork/renewal"      Cluster,             Deploy(Filtered)  => forks::renew;
+        POST   "/swarm/stacks/{name}/checks"            Cluster,             Deploy(Filtered)  => checks::check;
+        POST   "/swarm/stacks/{name}/acceptance"        Cluster,             Deploy(Filtered)  => checks::accept;
+        GET    "/swarm/image-traits"                    Node,                Deploy(Filtered)  => transfer::traits;
+        GET    "/swarm/stacks/{name}/points"            both(backups::slow), Admin             => points::list;
+        POST   "/swarm/stacks/{name}/points"            both(backups::slow), Deploy(Filtered)  => points::create;
+        GET    "/swarm/stacks/{name}/restore"           Cluster,             Admin             => points::status;
+        POST   "/swarm/stacks/{name}/restore"           both(backups::slow), Admin             => points::restore;
+        DELETE "/swarm/stacks/{name}/restore"           both(backups::slow), Admin             => points::cancel;
+        GET    "/swarm/stacks/{name}/follow"            Cluster,             Read(Filtered)    => follow::status;
+        POST   "/swarm/stacks/{name}/follow"            both(backups::slow), Admin             => follow::start;
+        DELETE "/swarm/stacks/{name}/follow"            both(backups::slow), Admin             => follow::end;
+        POST   "/swarm/stacks/{name}/follow/keys"       both(backups::slow), Admin             => follow::keys;
+        POST   "/swarm/stacks/{name}/follow/plan"       both(backups::slow), Admin             => follow::plan;
+        POST   "/swarm/stacks/{name}/logins/{registry}" Cluster,             Admin             => registry_auth::log_in;
+        DELETE "/swarm/stacks/{name}/logins/{registry}" Cluster,             Admin             => registry_auth::log_out;
+        POST   "/swarm/stacks/{name}/sync"              both(backups::slow), Deploy(Filtered)  => follow::sync;
+        POST   "/swarm/stacks/{name}/sync/plan"         both(backups::slow), Deploy(Filtered)  => follow::plan_sync;
+        GET    "/swarm/variables"                       Cluster,             Deploy(Filtered)  => variables::list;
+        POST   "/swarm/variables/check"                 Cluster,             Deploy(Filtered)  => variables::check;
+        POST   "/swarm/variables/update"                Cluster,             Deploy(Filtered)  => variables::update;
 
-        GET    "/swarm/volumes"                both(feature_gate::data), Inspect => swarm_volumes::list;
-        GET    "/swarm/volumes/{name}"         Leader,                   Inspect => swarm_volumes::inspect;
-        POST   "/swarm/volumes/{name}/move"    both(feature_gate::data), Admin   => swarm_volumes::start_move;
-        POST   "/swarm/volumes/{name}/home"    both(feature_gate::data), Admin   => swarm_volumes::set_home;
-        POST   "/swarm/volumes/{name}/release" both(feature_gate::data), Admin   => swarm_volumes::release;
-        POST   "/swarm/volumes/{name}/failover" both(backups::gate),     Admin   => failover::start;
-        POST   "/swarm/volumes/{name}/gather"  both(feature_gate::projects), Admin => swarm_volumes::gather;
+        GET    "/swarm/volumes"                 Cluster, Inspect => swarm_volumes::list;
+        GET    "/swarm/volumes/{name}"          Leader,  Inspect => swarm_volumes::inspect;
+        POST   "/swarm/volumes/{name}/move"     Cluster, Admin   => swarm_volumes::start_move;
+        POST   "/swarm/volumes/{name}/home"     Cluster, Admin   => swarm_volumes::set_home;
+        POST   "/swarm/volumes/{name}/release"  Cluster, Admin   => swarm_volumes::release;
+        POST   "/swarm/volumes/{name}/failover" Cluster, Admin   => failover::start;
+        POST   "/swarm/volumes/{name}/gather"   Cluster, Admin   => swarm_volumes::gather;
 
-        GET    "/swarm/volumes/{name}/snapshots"            both(backups::gate), Read             => volume_snapshots::list;
-        POST   "/swarm/volumes/{name}/snapshots"            both(backups::gate), Deploy(Filtered) => volume_snapshots::create;
-        DELETE "/swarm/volumes/{name}/snapshots/{snapshot}" both(backups::gate), Admin            => volume_snapshots::remove;
-        GET    "/swarm/volumes/{name}/restore"              both(backups::gate), Read             => volume_snapshots::restore_status;
-        POST   "/swarm/volumes/{name}/restore"              both(backups::gate), Admin            => volume_snapshots::restore;
-        DELETE "/swarm/volumes/{name}/restore"              both(backups::gate), Admin            => volume_snapshots::cancel_restore;
+        GET    "/swarm/volumes/{name}/snapshots"            Cluster, Read             => volume_snapshots::list;
+        POST   "/swarm/volumes/{name}/snapshots"            Cluster, Deploy(Filtered) => volume_snapshots::create;
+        DELETE "/swarm/volumes/{name}/snapshots/{snapshot}" Cluster, Admin            => volume_snapshots::remove;
+        GET    "/swarm/volumes/{name}/restore"              Cluster, Read             => volume_snapshots::restore_status;
+        POST   "/swarm/volumes/{name}/restore"              Cluster, Admin            => volume_snapshots::restore;
+        DELETE "/swarm/volumes/{name}/restore"              Cluster, Admin            => volume_snapshots::cancel_restore;
 
-        GET    "/swarm/problems"    both(feature_gate::overview), Inspect(Filtered) => overview::problems;
-        GET    "/swarm/overview"    both(feature_gate::overview), Inspect(Filtered) => overview::overview;
+        GET    "/swarm/problems" Cluster, Inspect(Filtered) => overview::problems;
+        GET    "/swarm/overview" Cluster, Inspect(Filtered) => overview::overview;
 
-        GET    "/swarm/routes"    both(feature_gate::route_list), Inspect(Filtered) => swarm_router::routes;
-        POST   "/swarm/routes/retry"  Cluster,           Deploy(Filtered) => swarm_router::retry;
-        GET    "/swarm/router"        both(feature_gate::routes), Inspect(Shared) => swarm_router::inspect;
-        POST   "/swarm/router/update" both(feature_gate::router_settings), Admin => swarm_router::update;
-        GET    "/swarm/router/logs"   SelectedNode,               Read    => swarm_router::logs;
+        GET    "/swarm/routes"        Cluster,      Inspect(Filtered) => swarm_router::routes;
+        POST   "/swarm/routes/retry"  Cluster,      Deploy(Filtered)  => swarm_router::retry;
+        GET    "/swarm/router"        Cluster,      Inspect(Shared)   => swarm_router::inspect;
+        POST   "/swarm/router/update" Cluster,      Admin             => swarm_router::update;
+        GET    "/swarm/router/logs"   SelectedNode, Read              => swarm_router::logs;
 
-        POST   "/swarm/stacks/{name}/maintenance" both(feature_gate::workflows), Deploy(Filtered) => maintenance::start;
-        DELETE "/swarm/stacks/{name}/maintenance" both(feature_gate::workflows), Deploy(Filtered) => maintenance::end;
-        GET    "/swarm/stacks/{name}/responses"   both(feature_gate::workflows), Deploy(Filtered) => traffic::responses;
+        POST   "/swarm/stacks/{name}/maintenance" Cluster, Deploy(Filtered) => maintenance::start;
+        DELETE "/swarm/stacks/{name}/maintenance" Cluster, Deploy(Filtered) => maintenance::end;
+        GET    "/swarm/stacks/{name}/responses"   Cluster, Deploy(Filtered) => traffic::responses;
 
-        GET    "/swarm/alerts"           both(feature_gate::operations), Read  => alerts::list;
-        POST   "/swarm/alerts/create"    both(alerts::gate),             Admin => alerts::create;
-        DELETE "/swarm/alerts/{id}"      both(feature_gate::operations), Admin => alerts::remove;
-        POST   "/swarm/alerts/{id}/test" both(feature_gate::operations), Admin => alerts::test;
+        GET    "/swarm/alerts"           Cluster, Read  => alerts::list;
+        POST   "/swarm/alerts/create"    Cluster, Admin => alerts::create;
+        DELETE "/swarm/alerts/{id}"      Cluster, Admin => alerts::remove;
+        POST   "/swarm/alerts/{id}/test" Cluster, Admin => alerts::test;
 
-        GET    "/swarm/backups"               both(backups::gate),      Read  => backups::overview;
-        POST   "/swarm/backups/prepare"       both(backups::slow_gate), Admin => backups::prepare;
-        POST   "/swarm/backups/enable"        both(backups::slow_gate), Admin => backups::enable;
-        POST   "/swarm/backups/disable"       both(backups::gate),      Admin => backups::disable;
-        POST   "/swarm/backups/rules"         both(backups::gate),      Admin => backups::set_rules;
-        POST   "/swarm/backups/run"           both(backups::gate),      Admin => backups::run;
-        GET    "/swarm/backups/{name}/list"   both(backups::slow_gate), Admin => backups::list;
-        POST   "/swarm/backups/{name}/verify" both(backups::slow_gate), Admin => backups::verify;
-        POST   "/swarm/backups/{name}/remove" both(backups::slow_gate), Admin => backups::remove;
+        GET    "/swarm/backups"               Cluster,             Read  => backups::overview;
+        POST   "/swarm/backups/prepare"       both(backups::slow), Admin => backups::prepare;
+        POST   "/swarm/backups/enable"        both(backups::slow), Admin => backups::enable;
+        POST   "/swarm/backups/disable"       Cluster,             Admin => backups::disable;
+        POST   "/swarm/backups/rules"         Cluster,             Admin => backups::set_rules;
+        POST   "/swarm/backups/run"           Cluster,             Admin => backups::run;
+        GET    "/swarm/backups/{name}/list"   both(backups::slow), Admin => backups::list;
+        POST   "/swarm/backups/{name}/verify" both(backups::slow), Admin => backups::verify;
+        POST   "/swarm/backups/{name}/remove" both(backups::slow), Admin => backups::remove;
 
-        GET    "/audit"                SelectedNode,                   Admin   => audit::list;
-        GET    "/swarm/tokens"         both(feature_gate::operations), Admin   => tokens::list;
-        POST   "/swarm/tokens/create"  both(feature_gate::token),      Admin   => tokens::create;
-        DELETE "/swarm/tokens/{id}"    both(feature_gate::operations), Admin   => tokens::remove;
-        POST   "/swarm/tokens/use"                both(team::gate), Inspect(Shared) => tokens::record_use;
-        POST   "/swarm/login"                     both(team::gate), Inspect(Shared) => logins::create;
-        DELETE "/swarm/login"                     both(team::gate), Inspect(Shared) => logins::end;
-        GET    "/swarm/team"                      both(team::gate), Admin => team::inspect;
-        POST   "/swarm/team/page"                 both(team::gate), Admin => team::set_page;
-        DELETE "/swarm/team/page"                 both(team::gate), Admin => team::remove_page;
-        POST   "/swarm/team/provider"             both(team::gate), Admin => team::set_provider;
-        DELETE "/swarm/team/provider"             both(team::gate), Admin => team::remove_provider;
-        POST   "/swarm/members/check"             both(team::gate), Admin => team::check;
-        POST   "/swarm/members/create"            both(team::gate), Admin => team::add;
-        GET    "/swarm/members/{name}/removal"    both(team::gate), Admin => team::removal;
-        DELETE "/swarm/members/{name}"            both(team::gate), Admin => team::remove;
-        GET    "/swarm/api-authority"  both(feature_gate::operations), Inspect(Shared) => tokens::authority;
-        GET    "/swarm/api-access"     both(feature_gate::workflows),  Read    => api_access::inspect;
-        POST   "/swarm/api-access"     both(feature_gate::workflows),  Admin   => api_access::update;
+        GET    "/audit"                        SelectedNode, Admin           => audit::list;
+        GET    "/swarm/tokens"                 Cluster,      Admin           => tokens::list;
+        POST   "/swarm/tokens/create"          Cluster,      Admin           => tokens::create;
+        DELETE "/swarm/tokens/{id}"            Cluster,      Admin           => tokens::remove;
+        POST   "/swarm/tokens/use"             Cluster,      Inspect(Shared) => tokens::record_use;
+        POST   "/swarm/login"                  Cluster,      Inspect(Shared) => logins::create;
+        DELETE "/swarm/login"                  Cluster,      Inspect(Shared) => logins::end;
+        GET    "/swarm/team"                   Cluster,      Admin           => team::inspect;
+        POST   "/swarm/team/page"              Cluster,      Admin           => team::set_page;
+        DELETE "/swarm/team/page"              Cluster,      Admin           => team::remove_page;
+        POST   "/swarm/team/provider"          Cluster,      Admin           => team::set_provider;
+        DELETE "/swarm/team/provider"          Cluster,      Admin           => team::remove_provider;
+        POST   "/swarm/members/check"          Cluster,      Admin           => team::check;
+        POST   "/swarm/members/create"         Cluster,      Admin           => team::add;
+        GET    "/swarm/members/{name}/removal" Cluster,      Admin           => team::removal;
+        DELETE "/swarm/members/{name}"         Cluster,      Admin           => team::remove;
+        GET    "/swarm/api-authority"          Cluster,      Inspect(Shared) => tokens::authority;
+        GET    "/swarm/api-access"             Cluster,      Read            => api_access::inspect;
+        POST   "/swarm/api-access"             Cluster,      Admin           => api_access::update;
 
         GET    "/nodes"                           Cluster,     Inspect(Shared) => nodes::list;
         GET    "/nodes/{id}"                      Cluster,     Inspect(Shared) => nodes::inspect;
@@ -268,35 +268,35 @@ pub(in crate::server) fn routes() -> Vec<Route> {
         GET    "/swarm/balance"                   Cluster,     Read    => balance::plan;
         POST   "/tasks/{id}/move"                 Cluster,     Admin   => balance::move_task;
 
-        GET    "/services"                        Cluster,     Inspect(Filtered) => services::list;
-        POST   "/services/create"       both(cluster::forward_spec), Deploy(Filtered) => services::create;
-        GET    "/services/{id}"                   Cluster,     Inspect(Service) => services::inspect;
-        DELETE "/services/{id}"                   Cluster,     Deploy(Service) => services::remove;
-        POST   "/services/{id}/update"  both(cluster::forward_spec), Deploy(Service) => services::update;
-        POST   "/services/{id}/run"     both(feature_gate::data),    Deploy(Service) => services::run;
-        POST   "/services/{id}/one-off"       both(one_off::gate), Exec(Service) => one_off::create;
-        POST   "/services/{id}/registry-auth" both(registry_auth::forward), Deploy(Service) => registry_auth::set;
-        GET    "/services/{id}/image-copies"      Cluster,     Inspect(Service) => cluster::copies;
-        GET    "/services/{id}/usage"   both(feature_gate::operations), Inspect(Service) => usage::service_usage;
-        GET    "/services/{id}/history" both(feature_gate::operations), Read(Service) => usage::service_history;
-        GET    "/services/{id}/logs"    both(logs::follow_service), Read(Service) => logs::service;
-        GET    "/swarm/logs"            both(log_search::gate), Read(Filtered) => log_search::search;
+        GET    "/services"                    Cluster,                     Inspect(Filtered) => services::list;
+        POST   "/services/create"             both(cluster::forward_spec), Deploy(Filtered)  => services::create;
+        GET    "/services/{id}"               Cluster,                     Inspect(Service)  => services::inspect;
+        DELETE "/services/{id}"               Cluster,                     Deploy(Service)   => services::remove;
+        POST   "/services/{id}/update"        both(cluster::forward_spec), Deploy(Service)   => services::update;
+        POST   "/services/{id}/run"           Cluster,                     Deploy(Service)   => services::run;
+        POST   "/services/{id}/one-off"       both(one_off::forward),      Exec(Service)     => one_off::create;
+        POST   "/services/{id}/registry-auth" Cluster,                     Deploy(Service)   => registry_auth::set;
+        GET    "/services/{id}/image-copies"  Cluster,                     Inspect(Service)  => cluster::copies;
+        GET    "/services/{id}/usage"         Cluster,                     Inspect(Service)  => usage::service_usage;
+        GET    "/services/{id}/history"       Cluster,                     Read(Service)     => usage::service_history;
+        GET    "/services/{id}/logs"          both(logs::follow_service),  Read(Service)     => logs::service;
+        GET    "/swarm/logs"                  Leader,                      Read(Filtered)    => log_search::search;
 
         GET    "/tasks"                           Cluster,     Inspect(Filtered) => tasks::list;
         GET    "/tasks/{id}"                      Cluster,     Inspect(Task) => tasks::inspect;
         GET    "/tasks/{id}/logs"       both(logs::follow_task), Read(Task) => logs::task;
 
-        GET    "/secrets"                         Cluster,     Inspect(Filtered) => named::list::<kind::Secret>;
-        POST   "/secrets/create"                  Cluster,     Deploy(Filtered) => super::secrets::create;
-        GET    "/secrets/{id}"                    Cluster,     Inspect(Secret) => named::inspect::<kind::Secret>;
-        DELETE "/secrets/{id}"                    Cluster,     Deploy(Secret) => named::remove::<kind::Secret>;
-        POST   "/secrets/{id}/update" both(feature_gate::replacement), Deploy(Secret) => named::update::<kind::Secret>;
+        GET    "/secrets"             Cluster, Inspect(Filtered) => named::list::<kind::Secret>;
+        POST   "/secrets/create"      Cluster, Deploy(Filtered)  => super::secrets::create;
+        GET    "/secrets/{id}"        Cluster, Inspect(Secret)   => named::inspect::<kind::Secret>;
+        DELETE "/secrets/{id}"        Cluster, Deploy(Secret)    => named::remove::<kind::Secret>;
+        POST   "/secrets/{id}/update" Cluster, Deploy(Secret)    => named::update::<kind::Secret>;
 
-        GET    "/configs"                         Cluster,     Inspect(Filtered) => configs::list;
-        POST   "/configs/create"                  Cluster,     Deploy(Filtered) => configs::create;
-        GET    "/configs/{id}"                    Cluster,     Inspect(Config) => configs::inspect;
-        DELETE "/configs/{id}"                    Cluster,     Deploy(Config) => configs::remove;
-        POST   "/configs/{id}/update" both(feature_gate::replacement), Deploy(Config) => named::update::<kind::Config>;
+        GET    "/configs"             Cluster, Inspect(Filtered) => configs::list;
+        POST   "/configs/create"      Cluster, Deploy(Filtered)  => named::create::<kind::Config>;
+        GET    "/configs/{id}"        Cluster, Inspect(Config)   => configs::inspect;
+        DELETE "/configs/{id}"        Cluster, Deploy(Config)    => configs::remove;
+        POST   "/configs/{id}/update" Cluster, Deploy(Config)    => named::update::<kind::Config>;
     }
 }
 

@@ -1,28 +1,24 @@
 //! The web page's host name, the provider and the members. Docker lacks these endpoints.
 
-use axum::{Extension, extract::Path, response::Response};
+use axum::extract::Path;
 use shoal_engine::clock::now;
 use shoal_manager::{
     State,
     access::{leavers, team},
 };
 use shoal_oidc::Flow;
-use shoal_types::{
-    format::FeatureLevel,
-    object::{
-        Grant, kind,
-        team::{Creator, Member, Provider},
-    },
+use shoal_types::object::{
+    Grant, kind,
+    team::{Creator, Member, Provider},
 };
 
-use super::{feature_gate, tokens, volume_snapshots::storage};
+use super::{tokens, volume_snapshots::storage};
 use crate::{
     server::{
         access::auth::Caller,
         backend::Backend,
         body::Json,
         error::{ApiError, ApiResult},
-        forward::leader_proxy::LeaderRequest,
         query::Query,
     },
     wire,
@@ -30,14 +26,6 @@ use crate::{
 
 const MAX_SETTING: usize = 1024;
 const MAX_ROOTS: usize = 64 << 10;
-
-pub(crate) async fn gate(
-    backend: Backend,
-    Extension(leader): Extension<LeaderRequest>,
-) -> ApiResult<Response> {
-    feature_gate::require(&backend, FeatureLevel::LIFECYCLE)?;
-    leader.send().await
-}
 
 pub(crate) async fn inspect(backend: Backend) -> ApiResult<Json<wire::Team>> {
     let state = backend.manager()?.state().await?;

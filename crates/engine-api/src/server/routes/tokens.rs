@@ -11,7 +11,6 @@ use shoal_manager::{
 };
 use shoal_types::{
     Allow, Id,
-    format::FeatureLevel,
     object::{AccessRole, Fork, Grant, NamedKind, Token, TokenState, kind, team::Creator},
 };
 
@@ -90,9 +89,7 @@ pub(crate) async fn create(
     let state = manager.basis().await?;
     let creator = creator(&state, &caller, &spec.user)?;
     let mut token = new_token(spec)?;
-    token.extensions.creator = state
-        .supports(FeatureLevel::LIFECYCLE)
-        .then(|| Box::new(creator));
+    token.extensions.creator = Some(Box::new(creator));
 
     // Invalid input must not create the authority.
     validated(token.clone())?;

@@ -14,7 +14,6 @@ use shoal_manager::{
     },
 };
 use shoal_types::{
-    format::FeatureLevel,
     object::{Recipe, RecipeService, Sensitive, UpdatePolicy, kind},
     text::error_chain,
 };
@@ -122,7 +121,7 @@ pub(super) fn sent_recipe(
     caller: &Caller,
     sent: Option<wire::Recipe>,
 ) -> ApiResult<Option<Box<Sent>>> {
-    let Some(sent) = sent.filter(|_| state.supports(FeatureLevel::CHANGES)) else {
+    let Some(sent) = sent else {
         return Ok(None);
     };
     check_text("Recipe.RestorePoints", &sent.restore_points)?;

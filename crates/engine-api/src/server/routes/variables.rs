@@ -1,6 +1,5 @@
 //! The stored variables of a stack. See [`shoal_manager::variables`].
 
-use http::StatusCode;
 use shoal_manager::{
     State,
     access::forks::check_source,
@@ -9,7 +8,6 @@ use shoal_manager::{
 };
 use shoal_types::{
     Allow, SecretId,
-    format::FeatureLevel,
     object::{AccessRole, Fork, Grant, Secret, kind},
     variable::{self, Variable},
 };
@@ -33,7 +31,7 @@ pub(crate) async fn list(backend: Backend, caller: Caller, query: Query) -> ApiR
     let (stack, state) = (query.text("stack"), backend.manager()?.state().await?);
     // The plan of a preview needs the variables that its fork would get.
     if check_source(caller.grant(), stack).is_err() {
-        admit(&state, &caller, stack)?;
+        admit(&caller, stack)?;
     }
     Ok(show(
         &state,
@@ -91,9 +89,9 @@ pub(super) fn mask(state: &State, stack: &str, release: &mut wire::LeaseRelease)
     variables::mask(state, stack, outputs.chain([&mut release.error]));
 }
 
-fn admit(state: &State, caller: &Caller, stack: &str) -> ApiResult<()> {
+fn admit(caller: &Caller, stack: &str) -> ApiResult<()> {
     check_stack(caller, "stack", stack)?;
-    let level = if stack.contains('*') {
+    if stack.contains('*') {
         require_admin(caller, "manage the variables of a pattern")?;
         let pattern = Grant {
             stack: Some(stack.to_owned()),
@@ -101,13 +99,7 @@ fn admit(state: &State, caller: &Caller, stack: &str) -> ApiResult<()> {
         };
         let valid = pattern.validate();
         valid.map_err(|error| ApiError::bad_request(error.to_string()).with_field("stack"))?;
-        FeatureLevel::CHANGES
-    } else {
-        FeatureLevel::WORKFLOWS
-    };
-
-    let admitted = state.admit(level);
-    admitted.map_err(|error| ApiError::new(StatusCode::NOT_IMPLEMENTED, error.to_string()))?;
+    }
     Ok(())
 }
 
@@ -118,7 +110,7 @@ fn decide(
     body: wire::VariableUpdate,
 ) -> ApiResult<Decision> {
     let (stack, source) = (query.text("stack"), query.text("copy"));
-    admit(state, caller, stack)?;
+    admit(caller, stack)?;
 
     let mut requests = Vec::new();
     if !source.is_empty() {

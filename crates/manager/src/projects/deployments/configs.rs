@@ -1,6 +1,5 @@
-//! Converts between deployments or leases, and the configs in which release 0.3.0 keeps them.
-
-use std::sync::Arc;
+//! Reads the deployments that release 0.3.0 stored as configs, and presents deployments and leases
+//! as empty configs, so that Docker's `stack rm` removes them.
 
 use serde_json::Value;
 use shoal_raft_store::State;
@@ -19,13 +18,6 @@ pub(super) fn record_name(stack: &str, number: u64) -> String {
 
 fn lease_name(stack: &str) -> String {
     format!("{stack}_deploy-lease")
-}
-
-/// Returns the lease of a client that runs release 0.3.0.
-pub fn lease<'a>(state: &'a State, stack: &str) -> Option<&'a Arc<Config>> {
-    let config = state.get_by_name::<kind::Config>(&lease_name(stack))?;
-    let is_own = stack_of(&config.labels) == Some(stack);
-    (is_own && config.labels.contains_key(HOLDER_LABEL)).then_some(config)
 }
 
 /// Returns the deployment that `config` records, with the same ID.
@@ -77,22 +69,13 @@ fn has_options(value: &Value) -> bool {
 
 fn from_record(record: &Deployment) -> Config {
     let body = &record.body;
-    let data = File::new(body.services.0.as_str());
-    let mut config = Config::new(record.id.erase().into(), &record.name, data);
+    let mut config = Config::new(record.id.erase().into(), &record.name, File::default());
     config.meta = record.meta;
     config.meta.created_at = body.deployed_at;
-
-    let images: Vec<&str> = body.images.iter().map(String::as_str).collect();
-    let labels = &mut config.labels;
-    labels.clone_from(&record.labels);
-    labels.insert(DEPLOYMENT_LABEL.to_owned(), body.number.to_string());
-    labels.insert(KEEP_LABEL.to_owned(), images.join(" "));
-    if let Some(mark) = &body.confined {
-        labels.insert(
-            CONFINED_LABEL.to_owned(),
-            serde_json::json!(mark).to_string(),
-        );
-    }
+    config.labels.clone_from(&record.labels);
+    config
+        .labels
+        .insert(DEPLOYMENT_LABEL.to_owned(), body.number.to_string());
     config
 }
 

@@ -52,15 +52,13 @@ pub(crate) fn marks(
 /// Returns whether a client holds the lease of `stack`.
 pub fn is_running(state: &State, stack: &str, now: Timestamp) -> bool {
     let lease = state.get_by_name::<kind::Lease>(stack);
-    let renewals = [
-        lease.and_then(|lease| lease.body.renewed_at),
-        configs::lease(state, stack).map(|config| config.meta.updated_at),
-    ];
 
     // A clock that was set back must not block deployments. An early takeover is safe, because the
     // former holder can no longer write.
     let is_recent = |at: Timestamp| now.since(at).max(at.since(now)) < LeaseState::EXPIRY;
-    renewals.into_iter().flatten().any(is_recent)
+    lease
+        .and_then(|lease| lease.body.renewed_at)
+        .is_some_and(is_recent)
 }
 
 /// Returns the changes that store `lease` in the place of the stack's last one.
@@ -72,7 +70,6 @@ pub(crate) fn acquire(
     now: Timestamp,
 ) -> Vec<Change> {
     let old = state.get_by_name::<kind::Lease>(&lease.name);
-    let config = configs::lease(state, &lease.name);
 
     let mut entries = old.map(|old| history::abandoned(old)).unwrap_or_default();
     entries.extend(entry.map(|entry| history::begin(state, &lease, entry.clone(), restore, now)));
@@ -91,7 +88,6 @@ pub(crate) fn acquire(
         .labels
         .insert(STACK_LABEL.to_owned(), lease.name.clone());
     let mut changes = old.map(|old| remove(old)).unwrap_or_default();
-    changes.extend(config.map(|config| Change::remove_named(Kind::Config, config.id.erase())));
     changes.push(Change::create_named(lease));
     changes
 }

@@ -9,7 +9,6 @@ use shoal_manager::{
     Confinement, Control, State,
     projects::follow::{self, Consent},
 };
-use shoal_types::format::FeatureLevel;
 use tokio::sync::Semaphore;
 
 use self::{
@@ -49,7 +48,7 @@ pub(crate) async fn status(
         .flat_map(|own| own.logins.keys())
         .cloned()
         .collect();
-    if query.flag("access") && caller.is_admin() && state.supports(FeatureLevel::LIFECYCLE) {
+    if query.flag("access") && caller.is_admin() {
         let missing = Confinement {
             stack: &stack,
             allow: &[],

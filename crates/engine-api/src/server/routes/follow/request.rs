@@ -4,12 +4,11 @@ use std::{collections::BTreeMap, time::Duration};
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use shoal_manager::{
-    Control, ControlError, State,
+    Control, State,
     projects::{deployments::recipe, follow},
 };
 use shoal_types::{
     forge_url,
-    format::FeatureLevel,
     git::{DeployKey, GitCredentials, GitLogin, GitSource, Transport},
     object::{AccessRole, FollowedGit, Grant, Sensitive},
     selection::{Attributes, Selection, SourceRecord, StoredFile},
@@ -124,23 +123,6 @@ pub(super) async fn settings(
     };
     git.selection
         .inherit(&live.unwrap_or_default(), &git.source.directory);
-
-    // An older leader would deploy without these.
-    let Selection {
-        env_files,
-        default_profiles,
-        project_directory,
-        ..
-    } = &git.selection;
-    if !(git.stored.is_empty()
-        && env_files.is_empty()
-        && default_profiles.is_empty()
-        && project_directory.is_none())
-    {
-        state
-            .admit(FeatureLevel::LIFECYCLE)
-            .map_err(ControlError::from)?;
-    }
 
     let fingerprint = Box::pin(control.complete_credentials(stack, &mut git)).await?;
     Ok((git, fingerprint))

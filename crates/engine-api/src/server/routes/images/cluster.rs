@@ -12,7 +12,6 @@ use http::{HeaderMap, HeaderName, HeaderValue, Request, StatusCode};
 use shoal_engine::image::Reference;
 use shoal_manager::{State, images};
 use shoal_types::{
-    format::FeatureLevel,
     image::{CopyStatus, digest_of},
     spec::{ServiceSpec, TaskSpec},
     text::error_chain,
@@ -30,7 +29,6 @@ use crate::{
         find,
         forward::{leader_proxy::LeaderRequest, node_proxy},
         query::Query,
-        routes::feature_gate,
     },
     wire::{self, json},
 };
@@ -49,8 +47,7 @@ pub(super) fn resolve(
     caller: &Caller,
     name: &str,
 ) -> ApiResult<Option<wire::Distribution>> {
-    let state = backend.membership.control().map(|c| c.local_state());
-    let Some(state) = state.filter(|state| state.supports(FeatureLevel::DATA)) else {
+    let Some(state) = backend.membership.control().map(|c| c.local_state()) else {
         return Ok(None);
     };
     let store = backend.engine.images();
@@ -148,15 +145,8 @@ pub(crate) async fn forward_spec(
     caller: Caller,
     Extension(mut leader): Extension<LeaderRequest>,
 ) -> ApiResult<Response> {
-    feature_gate::check_options(&backend, leader.body())?;
     // The leader reports an invalid body.
     let spec = json::from_slice::<wire::ServiceSpec>(leader.body());
-    if let Ok(spec) = &spec {
-        feature_gate::check_routes(&backend, spec)?;
-        feature_gate::check_volumes(&backend, spec)?;
-        feature_gate::check_logs(&backend, spec)?;
-        feature_gate::check_operations(&backend, spec)?;
-    }
     describe_image(
         &backend,
         &caller,

@@ -14,9 +14,8 @@ use serde::{Serialize, de::DeserializeOwned};
 use serde_json::json;
 use shoal_engine::network::{BRIDGE, LocalDriver, LocalNetwork, NetworkError};
 use shoal_types::{
-    format::FeatureLevel,
     object::Network,
-    spec::{LanDriver, NetworkSpec, STACK_LABEL},
+    spec::{NetworkSpec, STACK_LABEL},
 };
 
 use super::{
@@ -33,7 +32,7 @@ use crate::{
         forward::leader_proxy::{LeaderRequest, is_short},
         query::Query,
         router::Router,
-        routes::{containers::network_members, feature_gate},
+        routes::containers::network_members,
         version::ApiVersion,
     },
     wire::{self, json},
@@ -166,9 +165,6 @@ pub(crate) async fn create(
             return Err(NetworkError::Exists(request.name).into());
         }
 
-        if LanDriver::named(&request.driver).is_some() {
-            feature_gate::require(&backend, FeatureLevel::NETWORKS)?;
-        }
         return leader.send().await;
     };
     let (new, warning) = convert::new_network(request, driver)?;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use clap::{Args, Subcommand};
 use shoal_api_types::{
-    client::{Client, ClientError, Filters},
+    client::{Client, Filters},
     wire::{Alert, AlertSpec},
 };
 use shoal_project::text::{human, printable};
@@ -128,10 +128,7 @@ async fn add(api: &Client, args: AddArgs) -> Result {
         headers: headers(&args.header)?,
     };
 
-    let created = api.create_alert(&spec).await.map_err(explain)?;
-    if !spec.headers.is_empty() {
-        confirm_headers(api, &created.id).await?;
-    }
+    api.create_alert(&spec).await?;
     if !spec.stack.is_empty() {
         warn_of_missing_stack(api, &spec.stack).await;
     }
@@ -163,21 +160,6 @@ fn headers(flags: &[String]) -> Result<BTreeMap<String, Sensitive>> {
     Ok(headers)
 }
 
-/// Removes the new alert if the daemon has ignored its headers, as release 0.3.0 does.
-async fn confirm_headers(api: &Client, id: &str) -> Result {
-    let alerts = api.alerts().await?;
-    if alerts
-        .iter()
-        .any(|alert| alert.id == id && alert.header_names.is_empty())
-    {
-        api.remove_alert(id).await?;
-        return Err(CliError::message(
-            "the daemon does not support --header: upgrade it to the release of this client",
-        ));
-    }
-    Ok(())
-}
-
 /// A missing stack is not an error, because an alert may be added before the first deployment.
 async fn warn_of_missing_stack(api: &Client, stack: &str) {
     let filters = Filters::default().with("label", format!("{STACK_LABEL}={stack}"));
@@ -190,7 +172,7 @@ async fn warn_of_missing_stack(api: &Client, stack: &str) {
 }
 
 async fn list(api: &Client, format: &str, quiet: bool) -> Result {
-    let mut alerts = api.alerts().await.map_err(explain)?;
+    let mut alerts = api.alerts().await?;
     alerts.sort_by(|a, b| human::natural(&a.name, &b.name));
     let rows: Vec<Row> = alerts.iter().map(row).collect();
     let format = if quiet && format.is_empty() {
@@ -221,14 +203,4 @@ fn row(alert: &Alert) -> Row {
         .with("Firing", alert.firing)
         .with("Status", status)
         .with("Error", &alert.error)
-}
-
-/// Replaces the "page not found" of Docker and of older releases.
-fn explain(error: ClientError) -> CliError {
-    if error.status() == Some(404) {
-        return CliError::message(
-            "the daemon does not support alerts: upgrade it to the release of this client",
-        );
-    }
-    error.into()
 }

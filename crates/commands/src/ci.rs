@@ -8,7 +8,7 @@ use shoal_api_types::{
     client::{Client, Endpoint},
     wire::{AccessToken, ApiAccess, ApiListener},
 };
-use shoal_project::{error::unsupported, run::wait::Wait, text::human};
+use shoal_project::{run::wait::Wait, text::human};
 use tokio::time::timeout;
 
 use crate::{
@@ -64,7 +64,7 @@ pub(crate) async fn run(session: &Session, command: CiCommand) -> Result {
             output::line("CI access is disabled. To revoke its tokens too, see: shoal token ls")
         }
         CiCommand::Status => {
-            let access = api.api_access().await.map_err(unsupported("shoal ci"))?;
+            let access = api.api_access().await?;
             output::line(match access.port {
                 0 => "CI access is disabled".to_owned(),
                 port => format!("CI access is enabled on port {port}"),
@@ -96,7 +96,7 @@ async fn enable(api: &Client, mut args: EnableArgs) -> Result {
         })?);
     }
     let read = try_join(api.api_access().into_future(), api.tokens().into_future());
-    let (before, tokens) = read.await.map_err(unsupported("shoal ci"))?;
+    let (before, tokens) = read.await?;
     let connected = api.info().await?.swarm.node_addr;
     let port = args.port.unwrap_or(if before.port == 0 {
         DEFAULT_PORT
@@ -164,9 +164,7 @@ fn default_stack() -> Result<String> {
 
 /// Stores the port, and waits until every manager that is up has acted on it.
 async fn set_port(api: &Client, port: u16) -> Result<ApiAccess> {
-    api.set_api_port(port)
-        .await
-        .map_err(unsupported("shoal ci"))?;
+    api.set_api_port(port).await?;
 
     Wait::within(&Terminal, SETTLE_TIMEOUT)
         .until(async |is_late| {

@@ -86,13 +86,7 @@ pub(crate) async fn print(api: &Client, mut search: LogSearch, format: Format<'_
         missing: Vec::new(),
     };
 
-    let entries = api.search_logs(&search).await.map_err(|error| {
-        // A daemon's answer to an unknown route has no code of its own.
-        if error.is_not_found() && error.to_string().ends_with("page not found") {
-            return CliError::message("the daemon's release cannot search logs: upgrade it");
-        }
-        error.into()
-    })?;
+    let entries = api.search_logs(&search).await?;
     if !printer.read(entries).await? {
         return Err(CliError::message(
             "the logs are incomplete: the connection was lost",

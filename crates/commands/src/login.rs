@@ -5,7 +5,7 @@ use std::io::IsTerminal;
 use base64::prelude::{BASE64_URL_SAFE, Engine as _};
 use clap::Args;
 use shoal_api_types::wire::{RegistryAuth, json};
-use shoal_project::{error::unsupported, model::stack::Stack};
+use shoal_project::model::stack::Stack;
 
 use crate::{
     credentials,
@@ -135,11 +135,7 @@ pub(crate) async fn for_project(session: &Session, stack: &str, args: LoginArgs)
         credentials::host(&registry),
         BASE64_URL_SAFE.encode(json::to_bytes(&auth)),
     );
-    session
-        .api
-        .store_login(stack, host, &header)
-        .await
-        .map_err(unsupported("the logins of projects"))?;
+    session.api.store_login(stack, host, &header).await?;
     if session
         .api
         .services(&Stack(stack).filters(), false)
@@ -155,12 +151,7 @@ pub(crate) async fn for_project(session: &Session, stack: &str, args: LoginArgs)
 
 pub(crate) async fn logout_project(session: &Session, stack: &str, server: Option<&str>) -> Result {
     let host = credentials::host(credentials::key(server));
-    let stored = session
-        .api
-        .follow_status(stack)
-        .await
-        .map_err(unsupported("the logins of projects"))?
-        .logins;
+    let stored = session.api.follow_status(stack).await?.logins;
     if !stored.iter().any(|other| other == host) {
         return Err(CliError::message(format!(
             "{stack} has no login for {host}: shoal project follow lists its logins"

@@ -5,10 +5,7 @@ use std::collections::BTreeSet;
 use clap::Subcommand;
 use jiff::Timestamp;
 use shoal_api_types::wire::{CertificateState, Route, RouteCertificate, RouteState, Time};
-use shoal_project::{
-    run::outside,
-    text::{human, printable},
-};
+use shoal_project::text::{human, printable};
 
 use crate::{
     error::Result,
@@ -54,7 +51,7 @@ pub(crate) async fn run(session: &Session, command: RouteCommand) -> Result {
         quiet,
     } = command;
     let routes = session.api.routes(&opts::filters(&filter)).await;
-    let mut routes = routes.map_err(outside::explain)?;
+    let mut routes = routes?;
     routes.sort_by(|a, b| {
         human::natural(&a.host, &b.host)
             .then_with(|| (&a.url, &a.service).cmp(&(&b.url, &b.service)))

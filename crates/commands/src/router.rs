@@ -4,9 +4,8 @@ use clap::{Args, Subcommand};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use shoal_api_types::{
     client::{ByteStream, Call, Client},
-    wire::{ListenerSpec, RouterSpec},
+    wire::RouterSpec,
 };
-use shoal_project::run::outside::explain;
 
 use crate::{
     error::{CliError, Result},
@@ -99,7 +98,7 @@ pub(crate) struct UpdateArgs {
 }
 
 impl UpdateArgs {
-    fn apply(&self, spec: &mut RouterSpec) -> Result {
+    fn apply(&self, spec: &mut RouterSpec) {
         assign(&mut spec.access_log, self.access_log);
         assign(&mut spec.traefik_labels, self.traefik_labels);
         for (list, values) in [
@@ -118,35 +117,27 @@ impl UpdateArgs {
         assign(&mut acme.email, self.acme_email.as_ref());
         assign(&mut acme.resolver, self.acme_resolver.as_ref());
 
-        let mut unsupported = ListenerSpec::default();
-        let listener = spec.listener.as_mut().unwrap_or(&mut unsupported);
+        let listener = spec.listener.get_or_insert_default();
         assign(&mut listener.default_cert, self.default_cert.as_ref());
         assign(&mut listener.health_path, self.health_path.as_ref());
         assign(&mut listener.idle_timeout, self.idle_timeout);
         assign(&mut listener.header_timeout, self.header_timeout);
         assign(&mut listener.stall_timeout, self.stall_timeout);
         assign(&mut listener.hold_timeout, self.hold_timeout);
-        if unsupported != ListenerSpec::default() {
-            return Err(CliError::message(
-                "the leader does not support a health path, a default certificate or timeouts: \
-                 upgrade all nodes to the release of this client",
-            ));
-        }
-        Ok(())
     }
 }
 
 pub(crate) async fn run(session: &Session, command: RouterCommand) -> Result {
     let api = &session.api;
     match command {
-        RouterCommand::Ca => match api.router().await.map_err(explain)?.local_ca.as_str() {
+        RouterCommand::Ca => match api.router().await?.local_ca.as_str() {
             "" => Err(CliError::message(
                 "the cluster has no local CA yet: it is created with the first route for a name such as app.test",
             )),
             pem => output::line(pem.trim_end()),
         },
         RouterCommand::Inspect(format) => {
-            let json = api.router().raw().await.map_err(explain)?;
+            let json = api.router().raw().await?;
             inspect::print_one(&json, &format)
         }
         RouterCommand::Logs(args) => logs(api, &args).await,
@@ -156,7 +147,7 @@ pub(crate) async fn run(session: &Session, command: RouterCommand) -> Result {
 
 /// Fails if the daemon would store a route label without effect.
 pub(crate) async fn require(api: &Client) -> Result {
-    api.router().await.map(drop).map_err(explain)
+    Ok(api.router().await.map(drop)?)
 }
 
 async fn update(api: &Client, args: &UpdateArgs) -> Result {
@@ -166,8 +157,8 @@ async fn update(api: &Client, args: &UpdateArgs) -> Result {
     };
     let mut attempt = 1;
     loop {
-        let mut router = api.edit_router().await.map_err(explain)?;
-        args.apply(&mut router.spec)?;
+        let mut router = api.edit_router().await?;
+        args.apply(&mut router.spec);
         assign(&mut router.spec.acme.roots, roots.as_ref());
         match api.update_router(&router).await.map_err(CliError::from) {
             Err(error) if error.is_out_of_sequence() && attempt < ATTEMPTS => attempt += 1,
@@ -181,7 +172,7 @@ async fn update(api: &Client, args: &UpdateArgs) -> Result {
 
 /// Prints the log of one node as it is, or the logs of all router nodes with the node's name before each line.
 async fn logs(api: &Client, args: &LogsArgs) -> Result {
-    let router = api.router().await.map_err(explain)?;
+    let router = api.router().await?;
     if !router.spec.access_log {
         output::note("The access log is off. Turn it on with: shoal router update --access-log");
     }

@@ -3,7 +3,7 @@
 use clap::Args;
 use jiff::Timestamp;
 use shoal_api_types::{
-    client::{Client, ClientError, Filters},
+    client::{Client, Filters},
     wire::{Info, LocalNodeState, Maintenance, OverviewCounts, OverviewQuery, Problem, Severity},
 };
 use shoal_project::{
@@ -76,24 +76,13 @@ pub(crate) async fn run(session: &Session, args: &StatusArgs) -> Result {
     CliError::exit_with(u8::from(!problems.is_empty()))
 }
 
-/// Replaces the "page not found" of Docker and of older releases.
-pub(crate) fn explain(error: ClientError) -> CliError {
-    let error = CliError::from(error);
-    match &error {
-        CliError::Refused { status: 404, body } if body.object.is_none() => CliError::message(
-            "the daemon has no list of problems: upgrade it to the release of this client",
-        ),
-        _ => error,
-    }
-}
-
 async fn of_swarm(api: &Client, stack: &str, shows_hints: bool) -> Result<(Vec<Problem>, String)> {
     let query = OverviewQuery {
         stack: stack.to_owned(),
         ..OverviewQuery::default()
     };
     let moves = async {
-        // An older manager has no such plan, and a deploy token may not read it.
+        // A deploy token may not read this plan.
         let plan = (shows_hints && stack.is_empty())
             .then(|| api.balance_plan())?
             .await
@@ -106,7 +95,7 @@ async fn of_swarm(api: &Client, stack: &str, shows_hints: bool) -> Result<(Vec<P
         expiry::forks(api),
         moves
     );
-    let overview = overview.map_err(explain)?;
+    let overview = overview?;
     let counts = overview.counts;
     if counts.services == 0 && !stack.is_empty() {
         let message = format!("nothing found in stack: {stack}");

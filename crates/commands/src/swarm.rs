@@ -197,19 +197,14 @@ pub(crate) async fn run(session: &Session, command: SwarmCommand) -> Result {
 }
 
 async fn reset_clock(session: &Session) -> Result {
-    match session.api.reset_swarm_clock().await {
-        Ok(()) => output::line("The cluster's time matches the leader's clock."),
-        Err(error) if error.status() == Some(404) => Err(CliError::message(
-            "the daemon cannot reset the cluster's time: upgrade it to the release of this client",
-        )),
-        Err(error) => Err(error.into()),
-    }
+    session.api.reset_swarm_clock().await?;
+    output::line("The cluster's time matches the leader's clock.")
 }
 
 async fn leave(session: &Session, force: bool) -> Result {
     session.api.leave_swarm(force).await?;
 
-    // Docker and earlier releases reject this filter.
+    // Docker rejects this filter.
     let filters = shoal_api_types::client::Filters::default().with("service-data", "true");
     let list = session.api.volumes(&filters).await.unwrap_or_default();
     let names: Vec<String> = list.volumes.into_iter().map(|volume| volume.name).collect();

@@ -8,7 +8,7 @@ use shoal_api_types::{
     client::{Client, ClientError, Filters},
     wire::{self, Time},
 };
-use shoal_project::{error, platform::local_user, text::human};
+use shoal_project::{platform::local_user, text::human};
 use shoal_types::{
     object::{Grant, TokenState, team::is_address},
     spec::stack_of,
@@ -113,7 +113,7 @@ const COLUMNS: Columns = Columns {
 pub(crate) async fn run(session: &Session, command: TokenCommand) -> Result {
     let api = &session.api;
     match command {
-        TokenCommand::Ca => output::write(api.api_authority().await.map_err(explain)?.certificate),
+        TokenCommand::Ca => output::write(api.api_authority().await?.certificate),
         TokenCommand::Create(args) => {
             let expires_unasked = args.role == "admin" && args.limits.expires.is_none();
             output::line(create(api, args.name, args.role, args.limits).await?)?;
@@ -132,7 +132,7 @@ pub(crate) async fn run(session: &Session, command: TokenCommand) -> Result {
             Ok(())
         }
         TokenCommand::Ls { format, quiet } => {
-            let mut tokens = api.tokens().await.map_err(explain)?;
+            let mut tokens = api.tokens().await?;
             tokens.sort_by(|a, b| human::natural(&a.name, &b.name));
             let now = Timestamp::now();
             let rows: Vec<Row> = tokens.iter().map(|token| row(token, now)).collect();
@@ -178,17 +178,7 @@ pub(crate) async fn create(
         expires_in: limits.expires.unwrap_or(0),
         stack_lifetime: limits.stack_expires.unwrap_or(0),
     };
-    // An older daemon would ignore the limit.
-    if limits.stack_expires.is_some() {
-        api.stacks()
-            .await
-            .map_err(error::unsupported("--stack-expires"))?;
-    }
-    let created = api
-        .create_token(&spec)
-        .await
-        .map_err(without_field)
-        .map_err(explain)?;
+    let created = api.create_token(&spec).await.map_err(without_field)?;
 
     for pattern in limits.stack.iter().filter(|own| own.ends_with('*')) {
         let grant = Grant {
@@ -226,17 +216,6 @@ pub(crate) fn without_field(mut error: ClientError) -> ClientError {
         body.message.truncate(end);
     }
     error
-}
-
-fn explain(error: ClientError) -> CliError {
-    match &error {
-        ClientError::Refused { body, .. } if error.is_not_found() && body.object.is_none() => {
-            CliError::message(
-                "the daemon does not support tokens: upgrade it to the release of this client",
-            )
-        }
-        _ => error.into(),
-    }
 }
 
 fn row(token: &wire::Token, now: Timestamp) -> Row {

@@ -8,9 +8,7 @@ mod merge;
 mod remove;
 mod restore;
 mod snapshot;
-pub(crate) mod support;
-
-use clap::{Args, Subcommand};
+pub(crate) use clap::{Args, Subcommand};
 use shoal_api_types::wire::{Volume, VolumeCreate};
 use shoal_project::text::human;
 
@@ -136,9 +134,7 @@ pub(crate) async fn run(session: &Session, command: VolumeCommand) -> Result {
             output::line(api.create_volume(&request).await?.name)
         }
         VolumeCommand::Export(args) => archive::export(session, &args).await,
-        VolumeCommand::Failover(args) => {
-            support::explained(api, Box::pin(failover::run(session, &args)).await).await
-        }
+        VolumeCommand::Failover(args) => Box::pin(failover::run(session, &args)).await,
         VolumeCommand::Import(args) => archive::import(session, &args).await,
         VolumeCommand::Inspect { format, volumes } => {
             inspect::print(&volumes, &format, |volume| api.volume(volume)).await
@@ -156,12 +152,8 @@ pub(crate) async fn run(session: &Session, command: VolumeCommand) -> Result {
             Ok(())
         }
         VolumeCommand::Merge(args) => Box::pin(merge::run(api, &args)).await,
-        VolumeCommand::Restore(args) => {
-            support::explained(api, Box::pin(restore::run(session, &args)).await).await
-        }
-        VolumeCommand::Snapshot(command) => {
-            support::explained(api, Box::pin(snapshot::run(session, command)).await).await
-        }
+        VolumeCommand::Restore(args) => Box::pin(restore::run(session, &args)).await,
+        VolumeCommand::Snapshot(command) => Box::pin(snapshot::run(session, command)).await,
         VolumeCommand::Move(args) => cluster::start_move(session, &args).await,
         VolumeCommand::Home { volume, node } => {
             let node = node_id(api, &node).await?;

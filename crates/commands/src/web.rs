@@ -23,7 +23,7 @@ pub(crate) async fn run(session: &Session, args: &WebArgs) -> Result {
     let viewer = match api.whoami().await {
         Err(error) if error.is_not_found() => {
             return Err(CliError::message(
-                "this daemon does not support the web page: it needs a Shoal release after 0.2.0",
+                "this daemon does not support the web page: it needs Shoal",
             ));
         }
         viewer => viewer?,

@@ -274,7 +274,7 @@ fn fail_at_every_step(seeds: std::ops::Range<u64>) {
 
         let record = record(before.specs().into_values().cloned().collect());
         let rollback_of = |model: &Model| {
-            rollback::plan(&record, &History::default(), &model.stack, true)
+            rollback::plan(&record, &History::default(), &model.stack)
                 .unwrap()
                 .0
         };
@@ -319,7 +319,7 @@ fn running(specs: &[&ServiceSpec]) -> Snapshot {
 
 /// Returns the specs that a rollback submits, and its notes.
 fn roll_back(recorded: Vec<ServiceSpec>, now: &Snapshot) -> (Vec<ServiceSpec>, String) {
-    let (plan, _) = rollback::plan(&record(recorded), &History::default(), now, true).unwrap();
+    let (plan, _) = rollback::plan(&record(recorded), &History::default(), now).unwrap();
     let specs = plan.steps.into_iter().filter_map(|step| match step {
         Step::Submit(submission) => Some(submission.spec),
         _ => None,
@@ -342,7 +342,7 @@ fn a_rollback_returns_to_the_recorded_volume_unless_it_was_deleted() {
         let mut history = History::default();
         history.storage.volumes = typed(existing);
 
-        let (plan, _) = rollback::plan(&record, &history, &now, true).unwrap();
+        let (plan, _) = rollback::plan(&record, &history, &now).unwrap();
         assert!(
             matches!(&plan.steps[0], Step::Submit(new) if mounts(&new.spec)[0].source == expected)
         );

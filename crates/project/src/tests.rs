@@ -101,51 +101,20 @@ secrets: {token: {environment: FROM_FILE}}
 }
 
 #[test]
-fn files_of_the_project_become_secrets_unless_the_cluster_is_this_machine() {
-    let files = [
-        (
-            "compose.yaml",
-            "services: {a: {image: x, volumes: ['./init.sh:/init.sh:ro', '/etc/ssl:/ssl']}}",
-        ),
-        ("init.sh", "#!/bin/sh\n"),
-    ];
-    for (local_node, mounts, secrets) in [(None, 1, 1), (Some("n1"), 2, 0)] {
-        let (_root, mut loaded) = load(&files);
-        adapt::mounts(&mut loaded, local_node);
-        let mut desired = desired(&mut loaded);
-        let service = &mut desired.services[0];
-        assert_eq!(service.spec.container_mut().mounts.len(), mounts);
-        let placement = service.spec.task_template.placement.clone();
-        let pinned = Vec::from_iter(local_node.map(|_| "node.id==n1"));
-        assert_eq!(placement.unwrap_or_default().constraints, pinned);
-        assert_eq!(
-            (service.secrets.len(), desired.secrets.len()),
-            (secrets, secrets)
-        );
-        for (file, secret) in service.secrets.iter().zip(&desired.secrets) {
-            assert_eq!((&*file.target, file.mode), ("/init.sh", 0o555));
-            assert_eq!(secret.data, b"#!/bin/sh\n");
-        }
-    }
-}
-
-#[test]
 fn all_errors_name_their_line_and_their_fix() {
     let text = "services:
   a: {build: nowhere}
   b: {build: .}
-  c: {image: x, volumes: ['.:/app']}
+  c: {image: x}
   d: {build: {args: 3}}
   e: {build: {dockerfile_inline: FROM x, secrets: [nothing]}}
 ";
     let (_root, mut loaded) = load(&[("compose.yaml", text)]);
-    adapt::mounts(&mut loaded, None);
     builds::requests(&mut loaded, OPTIONS);
     let error = loaded.report.check().unwrap_err().to_string();
     let expected = [
         (":2: services.a.build", "relative to the Compose file"),
         (":3: services.b.build", "set build.dockerfile"),
-        (":4: services.c.volumes.0", "use a named volume"),
         (":5: services.d.build.args", "must be a mapping or list"),
         (":6: services.e.build", "top-level secrets"),
     ];

@@ -1,5 +1,6 @@
 //! Builds and sends API requests.
 
+use shoal_types::release::{Release, Unsupported};
 use std::{io, sync::Arc};
 
 use bytes::Bytes;
@@ -38,6 +39,7 @@ pub struct Client {
     headers: HeaderMap,
     on_warning: fn(&str),
     is_versioned: bool,
+    accepts_old_release: bool,
 }
 
 impl Client {
@@ -48,6 +50,7 @@ impl Client {
             headers: HeaderMap::new(),
             on_warning: |_| {},
             is_versioned: true,
+            accepts_old_release: false,
         }
     }
 
@@ -97,6 +100,13 @@ impl Client {
     #[must_use]
     pub fn unversioned(mut self) -> Self {
         self.is_versioned = false;
+        self
+    }
+
+    /// Also talks to a daemon of a release that is no longer supported, in order to replace it.
+    #[must_use]
+    pub fn for_any_release(mut self) -> Self {
+        self.accepts_old_release = true;
         self
     }
 
@@ -318,6 +328,7 @@ impl Request {
             mut headers,
             pool,
             on_warning,
+            accepts_old_release,
             ..
         } = self.client;
         headers.insert(header::HOST, HeaderValue::from_static(HOST));
@@ -347,6 +358,10 @@ impl Request {
             }
         };
 
+        if !accepts_old_release && path != "/version" && is_from_old_release(response.headers()) {
+            return Err(Unsupported::Daemon.into());
+        }
+
         let status = response.status();
         if status.is_success()
             || matches!(
@@ -370,6 +385,16 @@ impl Request {
             body: Box::new(body),
         })
     }
+}
+
+/// Returns whether the header `Server` names a release of Shoal that would ignore some options.
+fn is_from_old_release(headers: &HeaderMap) -> bool {
+    let server = headers
+        .get(header::SERVER)
+        .and_then(|own| own.to_str().ok());
+    server
+        .and_then(|server| server.split_once("+shoal-"))
+        .is_some_and(|(_, version)| Release::is_unsupported(version))
 }
 
 /// Sends a request on the shared connection if it can use that, and otherwise on its own.

@@ -12,6 +12,8 @@ pub(super) type Result<T> = std::result::Result<T, ClientError>;
 /// Why an API call failed. The messages are written for users of the command line.
 #[derive(Debug, thiserror::Error)]
 pub enum ClientError {
+    #[error(transparent)]
+    Release(#[from] shoal_types::release::Unsupported),
     /// The daemon responded with an error.
     #[error("{}", body.message)]
     Refused {

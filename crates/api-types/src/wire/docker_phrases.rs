@@ -41,6 +41,11 @@ pub fn is_missing_image(message: &str) -> bool {
     message.starts_with("No such image")
 }
 
+/// Returns whether the daemon lacks the requested route.
+pub fn is_unknown_route(message: &str) -> bool {
+    message == "page not found"
+}
+
 /// Whether `message` reports that an update was based on an outdated version. Use this for daemons that send no error code.
 pub fn is_out_of_sequence(message: &str) -> bool {
     message.contains("update out of sequence")

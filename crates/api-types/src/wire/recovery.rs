@@ -24,7 +24,7 @@ object! {
     }
 
     RecoveryPlan {
-        /// The ID of the lost swarm. Release 0.4.0 omits it.
+        /// The ID of the lost swarm.
         cluster_id: String = "ClusterID" omitempty;
         /// The ID of the cluster backup.
         backup_id: String = "BackupID";

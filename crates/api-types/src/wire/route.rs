@@ -101,7 +101,7 @@ object! {
         trusted_proxies: Vec<String> = "TrustedProxies";
         access_log: bool = "AccessLog";
         acme: AcmeSpec = "ACME";
-        /// An update without this field keeps the stored values. Older releases omit it.
+        /// An update without this field keeps the stored values.
         listener: Option<ListenerSpec> = "Listener" omitempty;
     }
 

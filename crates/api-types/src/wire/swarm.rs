@@ -159,13 +159,13 @@ object! {
         replaced_configs: Vec<String> = "ReplacedConfigs" omitempty;
         /// Whether every node supports encrypted networks.
         can_encrypt: bool = "CanEncrypt" omitempty;
-        /// Whether every node supports the label `shoal.compose` and stored deployments.
+        /// Always true, like the next three fields. The client of release 0.6.0 reads them.
         supports_projects: bool = "SupportsProjects" omitempty;
-        /// Whether every node supports `shoal doctor --containers`.
+        /// Always true.
         supports_checks: bool = "SupportsChecks" omitempty;
-        /// Whether every node supports protected volumes.
+        /// Always true.
         supports_storage: bool = "SupportsStorage" omitempty;
-        /// Whether every node has feature level 10.
+        /// Always true.
         supports_changes: bool = "SupportsChanges" omitempty;
         /// The replaced secrets that would get the content of an earlier deployment.
         reverted_secrets: Vec<String> = "RevertedSecrets" omitempty;

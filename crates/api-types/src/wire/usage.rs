@@ -25,7 +25,7 @@ object! {
         step_seconds: u32 = "StepSeconds";
         /// Oldest first. Times at which no container ran are absent.
         points: Vec<UsagePoint> = "Points";
-        /// The host names of the nodes whose tasks are not included, because they did not answer or run an older release.
+        /// The host names of the nodes whose tasks are not included, because they did not answer.
         missing_nodes: Vec<String> = "MissingNodes" omitempty;
     }
 

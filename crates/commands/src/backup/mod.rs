@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use shoal_api_types::{
-    client::{Client, ClientError},
+    client::Client,
     wire::{BackupOverview, BackupRemoval},
 };
 use shoal_project::{
@@ -89,7 +89,7 @@ pub(crate) struct VerifyArgs {
 
 pub(crate) async fn run(session: &Session, command: BackupCommand) -> Result {
     let api = &session.api;
-    let overview = api.backup_overview().await.map_err(explain)?;
+    let overview = api.backup_overview().await?;
     match command {
         BackupCommand::Exclude(args) => rules::set(api, args, false).await,
         BackupCommand::Include(args) => rules::set(api, args, true).await,
@@ -225,14 +225,4 @@ fn warn_of_uncovered(overview: &BackupOverview) {
             printable::one_line(reason)
         ));
     }
-}
-
-/// Replaces the "page not found" of Docker and of older releases.
-fn explain(error: ClientError) -> CliError {
-    if error.status() == Some(404) {
-        return CliError::message(
-            "the daemon does not support backups: upgrade it to the release of this client",
-        );
-    }
-    error.into()
 }

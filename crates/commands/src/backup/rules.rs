@@ -20,10 +20,7 @@ pub(super) async fn set(api: &Client, args: RuleArgs, is_included: bool) -> Resu
         names: args.names,
         include: (!args.reset).then_some(is_included),
     };
-    let overview = api
-        .set_backup_rules(&change)
-        .await
-        .map_err(super::explain)?;
+    let overview = api.set_backup_rules(&change).await?;
 
     change.names.iter().try_for_each(output::line)?;
     super::warn_of_uncovered(&overview);

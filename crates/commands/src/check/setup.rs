@@ -40,7 +40,6 @@ pub(super) struct Setup {
     networks: Vec<Network>,
     nodes: Vec<Node>,
     ingress: Option<NetworkInspect>,
-    is_supported: bool,
     unused_port: Option<u32>,
     untested_port: Option<u32>,
     /// Whether the first object was refused, so that there is nothing to remove.
@@ -85,7 +84,6 @@ impl Setup {
             services: [name.clone(), format!("{name}-host")],
             nodes,
             ingress: existing.into_iter().find(|network| network.ingress),
-            is_supported: verdict.supports_checks,
             unused_port: (is_tested && !is_used).then_some(wireguard),
             untested_port: (is_used && !is_tested).then_some(wireguard),
             is_refused: Cell::new(false),
@@ -94,9 +92,6 @@ impl Setup {
 
     /// Returns the reason why the swarm cannot be checked.
     pub(super) fn obstacle(&self) -> Option<String> {
-        if !self.is_supported {
-            return Some("the test needs Shoal 0.4.0 or later on every node".to_owned());
-        }
         (self.nodes.len() > MAX_NODES)
             .then(|| format!("the test supports at most {MAX_NODES} nodes"))
     }

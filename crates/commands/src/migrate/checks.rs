@@ -27,10 +27,7 @@ use super::{
     storage::{Destination, Storage},
     target::Target,
 };
-use crate::{
-    error::{CliError, Result},
-    json::text,
-};
+use crate::{error::Result, json::text};
 
 /// Describes the project as a deployment. It replaces the services that an earlier run has staged.
 pub(super) fn request(
@@ -260,11 +257,6 @@ pub(super) async fn check_volumes(
                     })
             });
         match answer {
-            Err(error) if error.is_not_found() => {
-                return Err(CliError::message(
-                    "the cluster's release cannot receive a migration: upgrade its nodes first",
-                ));
-            }
             Err(error) if error.status() != Some(409) => return Err(error.into()),
             Ok(space) if !is_elsewhere => {
                 free = space.free_bytes;

@@ -36,7 +36,7 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 use shoal_api_types::client::Filters;
 use shoal_project::{
-    model::{hazard::Hazard, history::History, stack::Stack},
+    model::hazard::Hazard,
     ops::adopt,
     plan::safety::Safety,
     run::lease::{Lease, with_leases},
@@ -216,21 +216,14 @@ async fn execute(
     state: Option<State>,
 ) -> Result {
     let (cx, names) = (&target.session.engine(), plan.names());
-    let mut histories = Vec::new();
-    for name in &names {
-        histories.push(History::read(cx, &Stack(name)).await?);
-    }
 
     let specs = names
         .iter()
         .map(|name| adopt::lease_spec(name, Action::Migrate, "shoal migrate"));
     let advice = "Run the command again to continue.";
-    with_leases(
-        cx,
-        histories.iter().zip(specs).collect(),
-        advice,
-        async |leases| perform_all(target, host, leases, args, plan, state).await,
-    )
+    with_leases(cx, specs.collect(), advice, async |leases| {
+        perform_all(target, host, leases, args, plan, state).await
+    })
     .boxed_local()
     .await
 }

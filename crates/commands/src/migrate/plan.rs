@@ -6,7 +6,7 @@ use serde_json::Value;
 use shoal_api_types::{
     client::Filters,
     convert::{container_options::port_addresses, options},
-    wire::{DeploymentCheck, Mount, NetworkCreate, Node, SecretSpec, VariableChange},
+    wire::{Mount, NetworkCreate, Node, SecretSpec, VariableChange},
 };
 use shoal_project::{
     model::{
@@ -183,13 +183,7 @@ pub(super) async fn make(
         projects.push(project);
     }
 
-    let features = api.check_deployment(&DeploymentCheck::default()).await?;
-    let node_labels = placement::apply(
-        &mut projects,
-        &mut storage,
-        &target.nodes,
-        features.supports_changes,
-    );
+    let node_labels = placement::apply(&mut projects, &mut storage, &target.nodes);
     for project in &mut projects {
         storage
             .problems

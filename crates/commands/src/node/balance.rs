@@ -34,16 +34,7 @@ const COLUMNS: Columns = Columns {
 };
 
 pub(super) async fn run(session: &Session, consent: Consent) -> Result {
-    let plan = session
-        .api
-        .balance_plan()
-        .await
-        .map_err(|error| match CliError::from(error) {
-            CliError::Refused { status: 404, .. } => CliError::message(
-                "the managers cannot balance nodes: upgrade them to the release of this client",
-            ),
-            error => error,
-        })?;
+    let plan = session.api.balance_plan().await?;
     print_nodes(&plan)?;
 
     let (automatic, manual): (Vec<_>, Vec<_>) = plan.moves.iter().partition(|own| own.is_automatic);

@@ -29,12 +29,7 @@ pub(super) async fn run(project: &Project<'_>, args: &CheckArgs) -> Result {
     project.services().await?;
     let send = async |request: ChecksRequest| {
         retry(&Terminal, async |_| {
-            match api.check_stack(name, &request).await {
-                Err(error) if error.is_not_found() => Err(CliError::message(
-                    "checks need release 0.6.0 on the managers: upgrade them",
-                )),
-                checks => Ok(checks?),
-            }
+            Ok(api.check_stack(name, &request).await?)
         })
         .await
     };

@@ -5,7 +5,6 @@ use std::time::Duration;
 use clap::Args;
 use shoal_api_types::wire::ForkRequest;
 use shoal_project::{
-    error::unsupported,
     model::{event::ProgressLines as _, stack::Stack},
     ops::restore,
     platform::local_user,
@@ -54,10 +53,7 @@ pub(super) async fn run(project: &Project<'_>, args: &ForkArgs) -> Result {
         ..ForkRequest::default()
     };
     if args.preview.plan {
-        let plan = cx
-            .create_fork(name, &request, true)
-            .await
-            .map_err(unsupported("forks"))?;
+        let plan = cx.create_fork(name, &request, true).await?;
         return print_plan(cx, &plan);
     }
 

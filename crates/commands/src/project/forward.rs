@@ -21,7 +21,7 @@ use tokio::{
     time::{Instant, sleep, timeout, timeout_at},
 };
 
-use super::{Project, run::explain_old_release};
+use super::Project;
 use crate::{
     container::Signals,
     error::{CliError, Result, lower_os},
@@ -247,7 +247,7 @@ impl Target {
         starting_until: Instant,
     ) -> Result<Tunnel> {
         let connection = self.api.forward_ports(&container, ports).await;
-        let connection = connection.map_err(|error| explain_old_release(error.into()))?;
+        let connection = connection?;
         let (channel, _) = Channel::start(Box::new(connection.into_inner()));
         Ok(Tunnel {
             container,

@@ -62,18 +62,10 @@ pub(super) async fn run(project: &Project<'_>, args: &HistoryArgs) -> Result {
     let is_overview = args.number.is_none() && args.format.is_empty();
     let follow = OptionFuture::from(is_overview.then(|| api.follow_status(name).into_future()));
     let (history, follow) = tokio::join!(api.deployment_history(name), follow);
-    // Older leaders follow nothing.
     let follow = follow
         .and_then(std::result::Result::ok)
         .filter(|status| status.phase != FollowPhase::Off);
-    let history = match history {
-        Err(error) if error.is_not_found() => {
-            return Err(CliError::message(
-                "the cluster's managers are too old to keep a history: upgrade them",
-            ));
-        }
-        history => history?,
-    };
+    let history = history?;
     if history.entries.is_empty() && follow.is_none() {
         project.services().await?;
         output::note(format!(

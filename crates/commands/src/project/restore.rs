@@ -83,9 +83,7 @@ pub(super) async fn run(project: &Project<'_>, args: &RestoreArgs) -> Result {
         return Err(CliError::message("--format needs --list"));
     }
     if args.cancel {
-        api.cancel_project_restore(name)
-            .await
-            .map_err(restore::explained)?;
+        api.cancel_project_restore(name).await?;
         return output::line(format!("Cancelled the restore of {name}"));
     }
 
@@ -200,7 +198,7 @@ fn describe(plan: &ProjectRestorePlan, place: &str) -> String {
 
 async fn list(project: &Project<'_>, args: &RestoreArgs) -> Result {
     let (api, name) = (&project.session.api, &project.name);
-    let listed = api.restore_points(name).await.map_err(restore::explained)?;
+    let listed = api.restore_points(name).await?;
     let rows: Vec<Row> = listed.points.iter().map(row).collect();
     table::print(&args.format, args.quiet, &COLUMNS, &rows)?;
 

@@ -116,7 +116,7 @@ pub(super) async fn run(project: &Project<'_>, args: &RunArgs) -> Result {
                 .await
         }
     };
-    let job = job.map_err(|error| explain_old_release(error.into()))?;
+    let job = job?;
     for warning in &job.warnings {
         output::note(format!("WARNING: {warning}"));
     }
@@ -179,17 +179,6 @@ fn request(args: &RunArgs) -> Result<OneOffRequest> {
         columns,
         spec: None,
     })
-}
-
-/// Explains the response of a daemon that lacks the route.
-pub(super) fn explain_old_release(error: CliError) -> CliError {
-    match &error {
-        CliError::Refused { status: 404, body } if body.object.is_none() => error.wrap(
-            "",
-            "\nThis command needs a newer release of Shoal: upgrade the cluster's nodes",
-        ),
-        _ => error,
-    }
 }
 
 /// Waits for the job's container, and starts it.

@@ -82,9 +82,6 @@ impl Attempt {
 
     /// Fails if the swarm is in use, or cannot read the backup.
     pub(crate) async fn check(&self, api: &Client) -> Result {
-        // Release 0.4.0 would ignore them.
-        let has_new_options = !self.options.cluster_id.is_empty() || !self.options.nodes.is_empty();
-
         output::note("Testing the recovery file");
         loop {
             let request = RecoveryRequest {
@@ -94,11 +91,6 @@ impl Attempt {
             match retry(&Terminal, async |_| Ok(api.recover(&request, true).await?)).await {
                 Err(error) if error.code() == Some(ErrorCode::InvalidArgument) => {
                     self.change_credentials(error)?;
-                }
-                Ok(plan) if plan.cluster_id.is_empty() && has_new_options => {
-                    return Err(CliError::message(
-                        "the servers' release is too old for --cluster and --node. Upgrade them, and run the command again",
-                    ));
                 }
                 result => return result.map(drop),
             }

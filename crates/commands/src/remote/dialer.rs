@@ -95,11 +95,8 @@ async fn probe(ssh: Arc<Ssh>, program: &str, request: &[u8]) -> Result<(Selected
             "shoal is not installed there, or is not in the PATH. Install it with: shoal node add USER@HOST",
         )),
         _ => {
-            // 0.2.0 reports an unknown command with the same status as an unreachable daemon.
-            let has_relay = ssh.run(&format!("{line} --help"), b"").await?.status.success();
-            let hint = if has_relay { "" } else { "\nIf the server has Shoal 0.2.0 or older, upgrade it with: shoal node add USER@HOST" };
             let stderr = String::from_utf8_lossy(&output.stderr);
-            Err(ssh.failure(&format!("{}{hint}", stderr.trim())))
+            Err(ssh.failure(stderr.trim()))
         }
     }
 }

@@ -123,7 +123,6 @@ pub(crate) async fn run(session: &Session, args: &DeployArgs) -> Result {
             &args.resolve_image
         },
         with_registry_auth: args.with_registry_auth,
-        confined: "",
     };
     let notes = submitter
         .pin_all(&mut deployment.desired, &existing)
@@ -167,15 +166,15 @@ async fn limit_ports(api: &Client, loaded: &mut Loaded, stack: &Stack<'_>) -> Re
     }
 
     // Docker lacks this route, and would open the ports on all addresses.
-    let supports_options = match api.check_deployment(&DeploymentCheck::default()).await {
-        Err(error) if error.is_not_found() => false,
-        features => features?.supports_projects,
-    };
-    let facts = isolation::Facts {
-        supports_options,
-        ..isolation::Facts::default()
-    };
-    isolation::apply_port_addresses(loaded, stack, &facts);
+    match api.check_deployment(&DeploymentCheck::default()).await {
+        Err(error) if error.is_not_found() => {
+            return Err(CliError::message(
+                "the daemon would open the ports with a host address on all addresses: remove those ports, or their addresses",
+            ));
+        }
+        features => drop(features?),
+    }
+    isolation::apply_port_addresses(loaded, stack, &isolation::Facts::default());
     Ok(())
 }
 
@@ -193,7 +192,7 @@ pub(crate) async fn complete_stack(api: &Client, loaded: &mut Loaded) {
 
     // Docker lacks this route. After any other failure, the cluster refuses incomplete labels.
     let features = api.check_deployment(&DeploymentCheck::default()).await;
-    if !features.is_ok_and(|features| features.traefik_labels && features.supports_changes) {
+    if !features.is_ok_and(|features| features.traefik_labels) {
         return;
     }
 

@@ -33,11 +33,11 @@ impl Defaults {
         }
     }
 
-    /// Fails if the manager has ignored the log limit, as Docker and earlier releases do.
+    /// Fails if the manager has ignored the log limit, as Docker does.
     pub(super) async fn verify(self, api: &Client) -> Result {
         if self.log_limit > Some(0) && api.swarm().await?.spec.task_defaults.log_limit.is_none() {
             return Err(CliError::message(
-                "--log-limit was not applied: upgrade all nodes to the release of this client",
+                "--log-limit was not applied: it needs a Shoal daemon",
             ));
         }
         Ok(())

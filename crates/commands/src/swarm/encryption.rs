@@ -31,13 +31,13 @@ pub(super) fn warn(info: &SwarmInfo) {
         .for_each(output::note);
 }
 
-/// Fails if the daemon has ignored the `requested` setting, as Docker and older releases do.
+/// Fails if the daemon has ignored the `requested` setting, as Docker does.
 pub(super) async fn report(api: &Client, requested: Option<bool>) -> Result {
     let swarm = api.swarm().await?;
     let is_encrypted = swarm.spec.encryption_config.encrypt_traffic == Some(true);
     if requested.is_some_and(|requested| requested != is_encrypted) {
         return Err(CliError::message(
-            "--encrypt had no effect: set it with \"shoal swarm update\" when all nodes run Shoal 0.4.0 or later",
+            "--encrypt had no effect: set it with \"shoal swarm update\" on a manager that runs Shoal",
         ));
     }
 

@@ -6,7 +6,6 @@ mod setup;
 
 use clap::Subcommand;
 use shoal_api_types::client::ClientError;
-use shoal_project::error::unsupported;
 
 use crate::{
     error::{CliError, Result},
@@ -74,7 +73,7 @@ pub(crate) async fn run(session: &Session, command: TeamCommand) -> Result {
 }
 
 fn explain(error: ClientError) -> CliError {
-    unsupported("shoal team")(token::without_field(error))
+    token::without_field(error).into()
 }
 
 /// Accepts the page's URL in place of its host name.

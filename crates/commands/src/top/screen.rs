@@ -33,7 +33,6 @@ use crate::{
     error::{CliError, Result},
     output, platform,
     session::Session,
-    status,
 };
 
 /// The delay before the next request after a response, and after an error.
@@ -151,7 +150,7 @@ pub(crate) async fn run(session: &Session) -> Result {
     let (width, height) = size();
     let mut model = Model::new(width, height);
     let first = fetch(api, &model, Duration::ZERO).await;
-    model.receive(first.map_err(status::explain)?);
+    model.receive(first?);
 
     let mut stdin = platform::duplicate(io::stdin()).map_err(CliError::file("standard input"))?;
     // The default action of these signals would leave the terminal in raw mode.

@@ -152,6 +152,9 @@ impl CliError {
     /// Converts an error response, without the wrappers that the daemon adds for Docker's clients.
     pub fn refused(status: StatusCode, mut body: ErrorBody) -> Self {
         body.message = own_commands(&docker_phrases::reason(&body.message));
+        if docker_phrases::is_unknown_route(&body.message) {
+            body.message.push_str(": this command needs a Shoal daemon of this client's release");
+        }
         Self::Refused {
             status: status.as_u16(),
             body: Box::new(body),
@@ -183,7 +186,7 @@ impl CliError {
         Self::Stopped { outcome, error }
     }
 
-    /// The code of the daemon's response. dockerd and Shoal 0.2.0 send none.
+    /// The code of the daemon's response. dockerd sends none.
     pub fn code(&self) -> Option<ErrorCode> {
         match self {
             Self::Refused { body, .. } | Self::NotFound(body) => body.code,
@@ -291,17 +294,6 @@ pub fn failed<'a, E: Into<CliError>>(
     }
 }
 
-/// Explains the response of a daemon that lacks a route.
-pub fn unsupported(feature: &'static str) -> impl Fn(ClientError) -> CliError {
-    move |error| {
-        if error.is_not_found() {
-            return CliError::message(format!(
-                "the cluster does not support {feature}: upgrade its nodes to the release of this client"
-            ));
-        }
-        error.into()
-    }
-}
 
 /// Returns whether `error` says nothing about the request itself, which may have taken effect.
 pub fn is_transient(error: &CliError) -> bool {

@@ -97,7 +97,7 @@ pub struct Replaced {
     pub configs: Vec<String>,
     /// The secrets whose new content an earlier deployment had.
     pub reverted: Vec<String>,
-    /// The leader runs Docker or an older release, which cannot replace content. The lists are empty.
+    /// The leader runs Docker, which cannot replace content. The lists are empty.
     pub is_unsupported: bool,
 }
 
@@ -174,9 +174,5 @@ pub struct Cluster {
     pub has_plain_traffic: bool,
     /// The swarm has a default volume policy.
     pub has_volume_policy: bool,
-    /// No node is older than release 0.4.0.
-    pub supports_projects: bool,
-    /// No node is older than release 0.5.0.
-    pub supports_changes: bool,
     pub reads_traefik_labels: bool,
 }

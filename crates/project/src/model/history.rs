@@ -22,14 +22,11 @@ pub struct Record {
     /// In the order of deployment. Services that run once are not recorded, because a rollback must
     /// not run them.
     pub services: Vec<ServiceSpec>,
-    /// The marks of a record that is a config, or empty.
-    pub confined: String,
 }
 
 #[derive(Debug, Clone, Default)]
 pub struct History {
-    /// `None` if the leader is older than release 0.6.0.
-    pub activity: Option<Activity>,
+    pub activity: Activity,
     pub storage: Storage,
     /// What the services no longer did at the last check.
     pub losses: Vec<shoal_api_types::wire::LostFact>,
@@ -40,8 +37,6 @@ pub struct History {
     pub records: Vec<Record>,
     /// The lease of a deployment that has changed the stack, and has not finished.
     pub unfinished: Option<Lease>,
-    /// A node runs release 0.3.0; see [`configs`].
-    pub uses_configs: bool,
     /// The newest record is the return to a restore point.
     pub follows_restore: bool,
     pub follows_git: bool,

@@ -18,7 +18,7 @@ pub struct Survey {
     pub existing: Existing,
     pub tasks: Vec<Task>,
     pub history: History,
-    /// `None` if the cluster is too old to have variables.
+    /// `None` for a plan that must not use the stored variables.
     pub variables: Option<Vec<Variable>>,
     /// The services of all stacks that the caller can see, exactly as they are stored.
     pub all_services: Vec<Service>,
@@ -55,8 +55,7 @@ impl Survey {
     }
 
     pub fn activity(&self) -> Activity {
-        let reported = self.history.activity.clone();
-        reported.unwrap_or_else(|| labelled_activity(&self.name, &self.all_services))
+        self.history.activity.clone()
     }
 
     /// Fails if the project's life cycle refuses `action`.

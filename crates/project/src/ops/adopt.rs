@@ -9,7 +9,6 @@ use crate::{
     error::Result,
     model::{
         desired::Desired,
-        history::History,
         options::Options,
         spec,
         stack::Stack,
@@ -90,25 +89,8 @@ pub async fn finish(lease: &Lease) -> Result {
         .iter()
         .filter(|service| !spec::runs_once(&service.spec));
     let names: Vec<String> = lasting.map(|service| service.spec.name.clone()).collect();
-    let fallback = deployment_lease(lease).await?;
-    fallback
-        .as_ref()
-        .unwrap_or(lease)
+    lease
         .commit(&names, LeaseRelease::default())
         .await
         .map(drop)
-}
-
-/// Acquires the lease of a deployment, if the leader is too old to have granted `lease`.
-pub(super) async fn deployment_lease(lease: &Lease) -> Result<Option<Lease>> {
-    if lease.is_held() {
-        return Ok(None);
-    }
-
-    let history = History::read(&lease.cx, &Stack(&lease.spec.name)).await?;
-    let spec = LeaseSpec {
-        action: Action::Deploy,
-        ..lease.spec.clone()
-    };
-    Lease::acquire(&lease.cx, &history, spec).await.map(Some)
 }

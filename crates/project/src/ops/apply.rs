@@ -104,7 +104,6 @@ impl Proposal {
             }
             (Ok(()), _)
                 if self.options.resolves_hosts
-                    && survey.history.activity.is_some()
                     && survey.history.fork.is_none() =>
             {
                 // The signals stay caught after a deployment.
@@ -161,7 +160,7 @@ impl Proposal {
         let is_awaited = self.action != Action::Stop
             && self.plan.steps.iter().any(|step| step.write().is_none());
 
-        with_leases(cx, vec![(&survey.history, spec)], advice, async |leases| {
+        with_leases(cx, vec![spec], advice, async |leases| {
             let cx = &leases[0].cx;
             check_unchanged(
                 &survey.existing.services,

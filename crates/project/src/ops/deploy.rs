@@ -140,15 +140,10 @@ async fn from_files(
     }
 
     let updates = loaded.project.updates.options().cloned();
-    if let (Some(zone), Ok(survey)) = (
+    if let (Some(zone), Ok(_)) = (
         updates.as_ref().and_then(|all| all.get("timezone")),
         &survey,
     ) {
-        if survey.project.history.activity.is_none() {
-            return Err(CliError::message(
-                "x-updates.timezone needs release 0.6.0 on the managers: upgrade them, or remove the key",
-            ));
-        }
         cx.check_deployment(&Default::default())
             .query("timezone", zone)
             .await?;

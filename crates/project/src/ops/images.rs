@@ -29,12 +29,7 @@ use crate::{
 
 /// Lets the leader compare the images of `stack` with their registries.
 pub async fn look_up(api: &Client, stack: &str) -> Result<Vec<ImageStatus>> {
-    match api.stack_images(stack).await {
-        Err(error) if error.is_not_found() => Err(CliError::message(
-            "the cluster's managers are too old to look for new images: upgrade them, or run shoal deploy --pull",
-        )),
-        images => Ok(images?),
-    }
+Ok(api.stack_images(stack).await?)
 }
 
 pub fn describe(image: &ImageStatus) -> String {
@@ -143,11 +138,6 @@ pub async fn plan(
     let (cluster, survey) = (full.manager.cluster(), &full.project);
     let stored = survey.stored().to_vec();
     survey.check(Action::Update)?;
-    if !cluster.supports_changes {
-        return Err(CliError::message(
-            "--update-images needs release 0.5.0 on all nodes: upgrade them, or run shoal deploy --pull",
-        ));
-    }
 
     let mut recipe = survey.history.recipe.clone().unwrap_or_default();
     let update = Update {

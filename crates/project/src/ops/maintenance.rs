@@ -14,12 +14,7 @@ pub async fn set(cx: &Context, name: &str, spec: Option<MaintenanceSpec>) -> Res
         Some(spec) => cx.start_maintenance(name, spec),
         None => cx.end_maintenance(name),
     };
-    let changed = call.await.map_err(|error| match CliError::from(error) {
-        CliError::Refused { status: 404, body } if body.object.is_none() => CliError::message(
-            "the cluster has no maintenance mode: upgrade its nodes to the release of this client",
-        ),
-        error => error,
-    })?;
+    let changed = call.await?;
 
     for warning in &changed.warnings {
         cx.note(format!("WARNING: {}", printable::one_line(warning)));

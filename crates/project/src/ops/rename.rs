@@ -4,7 +4,7 @@
 
 use shoal_api_types::{
     client::{Client, Filters},
-    wire::{DeployedService, DeploymentCheck, LeaseRelease, Map, NodeState, Variable},
+    wire::{DeployedService, DeploymentCheck,  Map, NodeState, Variable},
 };
 use shoal_compose::Loaded;
 use shoal_types::{
@@ -19,7 +19,7 @@ use crate::{
     model::{
         hazard::Hazard,
         held,
-        history::History,
+        
         spec::{is_shipped, mounts},
         stack::{Stack, check_new_name},
         survey::{Survey, check_unchanged},
@@ -59,7 +59,6 @@ pub struct Rename<'a> {
     request: Request<'a>,
     facts: Facts,
     /// Those of the old and the new name.
-    histories: [History; 2],
 }
 
 /// Returns `None` if the project is not deployed. Fails if anything would be lost or refused.
@@ -110,7 +109,6 @@ pub async fn plan<'a>(cx: &Context, request: Request<'a>) -> Result<Option<Renam
         hazards,
         request,
         facts,
-        histories: surveys.map(|survey| survey.history),
     }))
 }
 
@@ -118,7 +116,6 @@ pub async fn apply(cx: &Context, rename: Rename<'_>, consent: &Safety) -> Result
     let Rename {
         request,
         mut facts,
-        histories,
         hazards,
         ..
     } = rename;
@@ -144,7 +141,7 @@ pub async fn apply(cx: &Context, rename: Rename<'_>, consent: &Safety) -> Result
             request.old
         )
     };
-    let specs = histories.iter().zip([old, new]).collect();
+    let specs = vec![old, new];
     with_leases(cx, specs, &advice, async |leases| {
         for side in [&facts.old, &facts.new] {
             check_unchanged(
@@ -195,11 +192,6 @@ async fn perform(
     let mut images = Map::new();
     if !request.is_undo {
         images = copy_project_files(cx, facts).await?;
-        if !facts.aliases.is_empty()
-            && let Some(lease) = adopt::deployment_lease(new).await?
-        {
-            lease.release(LeaseRelease::default()).await;
-        }
     }
 
     for stage in Stage::remaining(facts, request.is_undo) {
@@ -321,11 +313,6 @@ async fn ask_cluster(
         .check_deployment(&request)
         .flag("hostPaths", true)
         .await?;
-    if !verdict.supports_changes {
-        return Ok(vec![
-            "a node runs an older release: upgrade all nodes".to_owned(),
-        ]);
-    }
     let mut found: Vec<_> = verdict
         .problems
         .into_iter()

@@ -43,8 +43,7 @@ pub async fn plan(cx: &Context, name: &str, mut request: ProjectRestoreRequest) 
     request.user = cx.caller.user();
     let plan = cx
         .restore_project(name, &request, true)
-        .await
-        .map_err(explained)?;
+        .await?;
     let hazards = match &plan.hazards {
         Some(found) => found.iter().map(Hazard::from).collect(),
         None if request.data_only => {
@@ -203,15 +202,6 @@ async fn end_rename(cx: &Context, name: &str, consent: &Safety) -> Result {
     }
 }
 
-/// Explains the error of a manager that lacks the routes.
-pub fn explained(error: shoal_api_types::client::ClientError) -> CliError {
-    if error.is_not_found() {
-        return CliError::message(
-            "restore points need release 0.5.0 on every node: upgrade them, or use shoal volume restore",
-        );
-    }
-    error.into()
-}
 
 /// Returns the status of the restore `id` when it has ended.
 async fn wait(

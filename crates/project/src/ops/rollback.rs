@@ -30,7 +30,7 @@ pub async fn plan(
 ) -> Result<Proposal> {
     let (manager, survey) =
         tokio::join!(Manager::read(cx), Box::pin(Survey::read(cx, name, false)));
-    let (can_inherit, survey) = (manager?.features.supports_changes, survey?);
+    let (_, survey) = (manager?, survey?);
     survey.check(Action::Deploy)?;
     let (stack, now, history) = (&Stack(name), survey.snapshot(), &survey.history);
     let mut record = history.target(number, &now.services)?.clone();
@@ -45,7 +45,7 @@ pub async fn plan(
         kept::apply(&mut record.services, &now.services, stack, survey.stored())?;
     }
 
-    let (mut plan, names) = rollback::plan(&record, history, &now, can_inherit)?;
+    let (mut plan, names) = rollback::plan(&record, history, &now)?;
     adjust::resume(&mut plan, &survey);
     if keeps_variables
         && number.is_none()
@@ -86,7 +86,7 @@ pub async fn plan(
 }
 
 /// Points `spec` to the current content of each secret and config whose recorded content is gone,
-/// and returns a plan line for it. Records of release 0.3.0 do not keep their content.
+/// and returns a plan line for it. The oldest records do not keep their content.
 async fn replace_removed_files(api: &Client, spec: &mut ServiceSpec) -> Result<Vec<String>> {
     let mut notes = Vec::new();
     let container = spec.container_mut();

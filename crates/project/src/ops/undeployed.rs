@@ -1,13 +1,13 @@
 //! Prepares a service of an inactive profile for `project run`, without deploying it.
 
 use futures_util::FutureExt as _;
-use shoal_api_types::wire::{DeploymentCheck, ServiceSpec};
+use shoal_api_types::wire::ServiceSpec;
 use shoal_compose::Sources;
 use shoal_types::object::project::Action;
 
 use super::deploy::{Start, share_digests};
 use crate::{
-    error::{CliError, Result},
+    error::Result,
     model::{
         existing::Existing,
         options::Options,
@@ -49,18 +49,6 @@ pub async fn prepare(
         return Ok(None);
     };
     found.ports = Default::default();
-
-    // An older leader would ignore the spec, and run the command in another service.
-    if !cx
-        .check_deployment(&DeploymentCheck::default())
-        .await?
-        .supports_changes
-    {
-        return Err(CliError::message(format!(
-            "service {service} is not deployed: upgrade the cluster's nodes to run it, or deploy it with --profile {}",
-            found.profiles[0]
-        )));
-    }
 
     let prepared = prepare::run(cx, &options, start.loaded, start.survey, Stack(stack.0));
     let mut prepared = prepared.boxed_local().await?;

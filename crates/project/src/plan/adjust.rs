@@ -189,11 +189,6 @@ fn scale_obstacle(service: &Service, count: u64) -> Option<&'static str> {
 /// Stops each service after those that depend on it. Commands that have ended stay as they are,
 /// because the start would run them again.
 fn stop(survey: &Survey) -> Result<Plan> {
-    if survey.history.activity.is_none() {
-        return Err(CliError::message(
-            "project stop needs release 0.6.0 on the managers: upgrade them, or use shoal project scale SERVICE=0",
-        ));
-    }
 
     let wait = |service: &Service| Step::AwaitSurplus {
         id: service.id.clone(),

@@ -76,7 +76,6 @@ mod tests {
 
     use super::*;
     use crate::{
-        model::existing::Cluster,
         plan::steps,
         tests::{desired, load, typed},
         translate::one_shot,
@@ -100,7 +99,7 @@ mod tests {
 
         for (command, runs) in [("old", false), ("new", true)] {
             let mut desired = seed(command);
-            one_shot::apply(&mut desired, &existing, Cluster::default());
+            one_shot::apply(&mut desired, &existing);
             let notes = keep(&mut desired, &existing);
 
             let lines = steps::plan(&desired, &existing, steps::Mode::Project, false).lines();

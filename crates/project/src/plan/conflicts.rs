@@ -16,7 +16,7 @@ pub(crate) fn find(desired: &Desired, existing: &Existing, all: &[Service]) -> V
             && old.any(|old| old.name == config.name && old.data != config.data)
         {
             found.push(format!(
-                "config {}: its content cannot change while the leader runs an older release; upgrade all nodes, or give it another name",
+                "config {}: Docker cannot change its content; give it another name",
                 config.name
             ));
         }

@@ -36,7 +36,6 @@ use crate::{
     translate::{build_inputs::Doubts, migration_record, platforms::Architectures, route_order},
 };
 
-const OLD_NODE: &str = "A node is older than 0.5.0. Upgrade it first to keep the data of a renamed volume, or the anonymous volumes of a renamed service";
 
 /// What a release needs to know about the origin of its objects.
 #[derive(Default)]
@@ -76,7 +75,7 @@ pub(crate) struct Prepared {
     pub unpulled: BTreeSet<String>,
     /// The services that may not take the digest which the others have for their tag.
     pub newcomers: Vec<digests::Newcomer>,
-    /// `None` without the project's files, or with older nodes.
+    /// `None` without the project's files.
     pub provenance: Option<Provenance>,
     /// The leader has started the deployment.
     pub is_unattended: bool,
@@ -120,7 +119,6 @@ pub(crate) fn decide(prepared: &Prepared, options: &Options, safety: &Safety) ->
         ..
     } = prepared;
     let (existing, history) = (&survey.existing, &survey.history);
-    let supports_changes = prepared.notes.cluster.supports_changes;
     let (mut desired, mut hazards, mut notes) = (prepared.desired.clone(), Vec::new(), Vec::new());
     survey.check(if prepared.is_unattended {
         Action::Update
@@ -157,14 +155,12 @@ pub(crate) fn decide(prepared: &Prepared, options: &Options, safety: &Safety) ->
             .sort_by_key(|step| matches!(step, Step::RemoveJobs { .. }));
     }
     snapshots::add(&mut plan, &prepared.snapshot_volumes);
-    let can_capture =
-        prepared.has_protected_data && (supports_changes || source.scope != PointScope::Unset);
     snapshots::add_point(
         &mut plan,
         existing,
         &desired.edited,
         source.scope,
-        can_capture,
+        prepared.has_protected_data,
     );
     let following = recipe::change(history.recipe.as_ref(), &source.recipe);
     plan.notes
@@ -216,17 +212,13 @@ pub(crate) fn decide(prepared: &Prepared, options: &Options, safety: &Safety) ->
             );
         }
         hazard.carry.take_if(|entry| {
-            !supports_changes
-                || options
+            options
                     .carried
                     .iter()
                     .any(|other| other.alias == entry.alias)
         });
     }
     migrated::check(options, &desired, existing, &mut hazards)?;
-    if !supports_changes && hazards.iter().any(|hazard| hazard.detached.is_some()) {
-        notes.push(OLD_NODE.to_owned());
-    }
 
     if options.carries_data {
         let carried = carry_all(&hazards, safety)?;
@@ -381,7 +373,7 @@ fn carry_all(hazards: &[Hazard], safety: &Safety) -> Result<Vec<DataEntry>> {
         }
         Some(hazard) if carried.is_empty() => Err(CliError::message(format!(
             "cannot carry the data over: {}. Nothing was deployed\n\
-             --carry-data needs an ordinary volume in place of the old one, at the same path and in all services, and nodes of release 0.5.0. \
+             --carry-data needs an ordinary volume in place of the old one, at the same path and in all services. \
              If the new volume already has files, remove it or choose another name. Copy other data with shoal volume export and import",
             hazard.text
         ))),

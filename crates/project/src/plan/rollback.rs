@@ -26,7 +26,6 @@ pub fn plan(
     record: &Record,
     history: &History,
     now: &Snapshot,
-    can_inherit: bool,
 ) -> Result<(Plan, Vec<String>)> {
     let services = record.services.iter().map(|spec| DesiredService {
         spec: spec.clone(),
@@ -50,7 +49,7 @@ pub fn plan(
     for entry in &mut storage.entries {
         entry.is_accepted = false;
     }
-    renames::apply(&mut desired, &now.services, &storage, true, can_inherit)?;
+    renames::apply(&mut desired, &now.services, &storage, true)?;
 
     // Later services may hold ports or hosts that the restored ones need.
     let mut plan = Plan::default();

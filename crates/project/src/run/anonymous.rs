@@ -5,11 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use shoal_api_types::{client::Client, convert::options, wire::ServiceSpec};
 
 use super::retry::concurrently;
-use crate::model::{
-    desired::Desired,
-    existing::{Cluster, Existing},
-    service_list,
-};
+use crate::model::{desired::Desired, existing::Existing, service_list};
 
 /// Returns the lines. The volumes of an image are known only if the manager has that image.
 ///
@@ -19,15 +15,13 @@ pub async fn notes(
     desired: &Desired,
     images: &BTreeMap<String, String>,
     existing: &Existing,
-    cluster: Cluster,
 ) -> Vec<String> {
     let specs = || desired.services.iter().map(|service| &service.spec);
     let lookups = specs().map(async |spec| api?.image(images.get(&spec.name)?).await.ok());
 
     let (mut lines, mut unknown) = (Vec::new(), Vec::new());
     for (spec, image) in specs().zip(concurrently(lookups).await) {
-        if image.is_none() && (existing.service(&spec.name).is_none() || !cluster.supports_projects)
-        {
+        if image.is_none() && existing.service(&spec.name).is_none() {
             unknown.push(spec.name.clone());
         }
         let declared = image
@@ -35,7 +29,7 @@ pub async fn notes(
             .unwrap_or_default();
         let targets = targets(spec, declared.keys());
         if !targets.is_empty() {
-            let fate = fate(spec, cluster);
+            let fate = fate(spec);
             lines.push(format!(
                 "Anonymous volumes of {} ({targets}) {fate}",
                 spec.name
@@ -44,7 +38,7 @@ pub async fn notes(
     }
 
     if !unknown.is_empty() {
-        let fate = fate(&ServiceSpec::default(), cluster);
+        let fate = fate(&ServiceSpec::default());
         lines.push(format!(
             "If an image declares other volumes, these {fate}: {}",
             service_list::of(&unknown, desired)
@@ -72,10 +66,8 @@ fn targets<'a>(spec: &'a ServiceSpec, of_image: impl Iterator<Item = &'a String>
     Vec::from_iter(targets).join(", ")
 }
 
-fn fate(spec: &ServiceSpec, cluster: Cluster) -> &'static str {
-    if !cluster.supports_projects {
-        "start empty in every task, because a node is older than 0.4.0"
-    } else if spec
+fn fate(spec: &ServiceSpec) -> &'static str {
+    if spec
         .labels
         .get(options::COMPOSE)
         .is_some_and(|value| value == "false")

@@ -34,7 +34,6 @@ pub struct Checker<'a> {
     cx: &'a Context,
     stack: &'a str,
     request: ChecksRequest,
-    is_supported: bool,
     quiet: bool,
     pub(crate) on_loss: OnLoss,
     /// The user has chosen to keep a change despite its losses.
@@ -67,7 +66,6 @@ impl<'a> Checker<'a> {
             cx,
             stack,
             request,
-            is_supported: history.activity.is_some(),
             quiet,
             on_loss: OnLoss::default(),
             is_kept: Cell::new(false),
@@ -77,18 +75,8 @@ impl<'a> Checker<'a> {
         }
     }
 
-    /// Returns `None` if a manager is too old.
-    async fn send(&self, request: ChecksRequest) -> Result<Option<Checks>> {
-        if !self.is_supported {
-            return Ok(None);
-        }
-        retry(self.cx, async |_| {
-            match self.cx.check_stack(self.stack, &request).await {
-                Err(error) if error.is_not_found() => Ok(None),
-                checks => Ok(Some(checks?)),
-            }
-        })
-        .await
+    async fn send(&self, request: ChecksRequest) -> Result<Checks> {
+        retry(self.cx, async |_| Ok(self.cx.check_stack(self.stack, &request).await?)).await
     }
 
     /// Brings the cluster's memory up to date, and notes what is already lost.
@@ -99,7 +87,7 @@ impl<'a> Checker<'a> {
             accept: Vec::new(),
             ..self.request.clone()
         };
-        let checks = self.send(request).await?.unwrap_or_default();
+        let checks = self.send(request).await?;
 
         evidence::note_earlier(&mut self.known.borrow_mut(), &checks.losses, pages);
         Ok(checks)
@@ -116,10 +104,6 @@ impl<'a> Checker<'a> {
         let mut evidence = Evidence::after(self.known.borrow().clone());
         let with_data = self.on_loss != OnLoss::Keep;
         let found = Wait::unlimited(self.cx).every(POLL / 2).until(async |_| {
-            if !self.is_supported {
-                return Ok(None);
-            }
-
             // The rollout reports a broken connection.
             let mut losses = self
                 .cx
@@ -144,20 +128,17 @@ impl<'a> Checker<'a> {
         let checks = Wait::within(self.cx, TIMEOUT)
             .every(POLL)
             .until(async |is_late| {
-                let Some(checks) = self
+                let checks = self
                     .send(ChecksRequest {
                         pages: true,
                         ..self.request.clone()
                     })
-                    .await?
-                else {
-                    return Ok(Some(None));
-                };
+                    .await?;
                 let is_decided = evidence.add(checks.losses.clone(), is_late);
                 let awaits_node = began.elapsed() < NODE_TIMEOUT
                     && checks.services.iter().any(|own| own.is_unreachable);
                 if is_decided && !awaits_node {
-                    return Ok(Some(Some(checks)));
+                    return Ok(Some(checks));
                 }
 
                 if let Some(loss) = checks.losses.first() {
@@ -172,12 +153,6 @@ impl<'a> Checker<'a> {
             .await?;
         board.clear();
 
-        let Some(checks) = checks else {
-            self.cx.note(
-                "Not checked: ports, pages and data, because a manager runs a release before 0.6.0",
-            );
-            return Ok(evidence);
-        };
         for own in checks
             .services
             .iter()

@@ -92,7 +92,7 @@ pub(crate) async fn second_copy(
 
 pub(crate) async fn image_copies(cx: &Context, service: &str) -> Result<ImageCopies> {
     match cx.image_copies(service).await {
-        // Release 0.2.0 has no cluster images, and lacks the endpoint.
+        // Docker has no cluster images, and lacks the endpoint.
         Err(error) if error.is_not_found() => Ok(ImageCopies::default()),
         copies => Ok(copies?),
     }

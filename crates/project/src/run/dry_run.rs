@@ -32,7 +32,7 @@ pub struct Protection {
 #[derive(Default)]
 pub struct Answers {
     verdicts: Vec<(DeploymentCheck, DeploymentVerdict)>,
-    /// Docker and older releases lack the route. The deployment itself then reports what they refuse.
+    /// Docker lacks the route. The deployment itself then reports what it refuses.
     is_unsupported: bool,
 }
 
@@ -188,20 +188,13 @@ fn key(project: &Project, stack: &Stack<'_>, kind: &str, name: &str) -> String {
     }
 }
 
-pub const UNSUPPORTED: &str = "the cluster does not support x-protect, snapshots, restores or failover: \
-    upgrade all nodes to the release of this client";
 
-/// Fails unless all nodes support protection. Older releases store its labels without any effect.
+/// Fails if the daemon is Docker, which would store the labels of protection without any effect.
 pub async fn require_protection(api: &Client) -> Result {
     match api.check_deployment(&DeploymentCheck::default()).await {
-        Ok(verdict) if verdict.supports_storage => return Ok(()),
-        Err(error) if !matches!(error.status(), Some(404 | 405 | 501)) => return Err(error.into()),
-        _ => {}
-    }
-
-    // A current manager names the node that is too old.
-    match api.backup_overview().await {
-        Err(error) if !matches!(error.status(), Some(403 | 404)) => Err(error.into()),
-        _ => Err(CliError::message(UNSUPPORTED)),
+        Err(error) if matches!(error.status(), Some(404 | 405 | 501)) => Err(CliError::message(
+            "the daemon does not support protected volumes, which need Shoal",
+        )),
+        verdict => Ok(verdict.map(drop)?),
     }
 }

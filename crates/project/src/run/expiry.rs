@@ -6,17 +6,14 @@ use shoal_api_types::{
     wire::{StackStatus, Time},
 };
 
-use crate::{
-    error::{Result, unsupported},
-    text::human,
-};
+use crate::{error::Result, text::human};
 
 /// Returns the plan's line about the expiry. Fails if the leader would refuse the deployment.
 pub async fn plan(api: &Client, stack: &str, wanted: Option<i64>) -> Result<Option<String>> {
     let plan = match api.plan_expiry(stack, wanted.unwrap_or(0)).await {
-        // The leader may be an older release. Other requests explain an unreachable one better.
+        // Other requests explain an unreachable leader better.
         Err(error) if wanted.is_none() && error.status() != Some(400) => return Ok(None),
-        plan => plan.map_err(unsupported("--expires"))?,
+        plan => plan?,
     };
 
     if plan.lifetime == 0 {
@@ -46,7 +43,7 @@ pub async fn note(api: &Client, stack: &str) -> Option<String> {
     ))
 }
 
-/// Lists the forks. Docker and older releases lack the route, and have none.
+/// Lists the forks. Docker lacks the route, and has none.
 pub async fn forks(api: &Client) -> Vec<StackStatus> {
     let mut stacks = api.stacks().await.unwrap_or_default();
     stacks.retain(|own| !own.fork_of.is_empty());

@@ -8,7 +8,7 @@ use tokio::time::Instant;
 
 use super::{context::Context, retry::retry, wait::Wait};
 use crate::{
-    error::{CliError, Result, unsupported},
+    error::{CliError, Result, },
     text::{
         human::{self, plural},
         printable,
@@ -92,8 +92,7 @@ async fn start(cx: &Context, name: &str, request: &ForkRequest) -> Result {
                 if !(is_repeated && cx.fork_status(name).await.is_ok_and(is_started)) {
                     creator
                         .create_fork(name, request, false)
-                        .await
-                        .map_err(unsupported("forks"))?;
+                        .await?;
                 }
                 Ok(())
             });

@@ -107,11 +107,7 @@ pub async fn answer(
 /// could hide a hazard.
 pub async fn usage(api: &Context, stack: &str) -> Result<Vec<ServiceChecks>> {
     retry(api, async |_| {
-        match api.check_stack(stack, &Default::default()).await {
-            // An older leader has no checks, and denies a token the routes that it does not know.
-            Err(error) if matches!(error.status(), Some(403 | 404 | 501)) => Ok(Vec::new()),
-            checks => Ok(checks?.services),
-        }
+Ok(api.check_stack(stack, &Default::default()).await?.services)
     })
     .await
 }

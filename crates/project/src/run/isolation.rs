@@ -20,12 +20,10 @@ impl Facts {
     pub async fn read(api: &Client, loaded: &Loaded, survey: &FullSurvey) -> Result<Self> {
         let (stack, services) = (Stack(&loaded.name), &loaded.project.services.0);
         let (existing, features) = (&survey.project.existing.services, &survey.manager.features);
-        let supports_options = features.supports_projects;
         let specs = existing
             .iter()
             .map(|old| (old.spec.name.clone(), old.spec.clone()));
         let mut facts = Self {
-            supports_options,
             deployed: specs.collect(),
             ..Self::default()
         };
@@ -48,7 +46,7 @@ impl Facts {
             let old = existing.iter().find(|old| old.spec.name == name);
 
             let ports = facts.first_loopback_ports(&name, &service.ports.0);
-            if supports_options && !ports.is_empty() {
+            if !ports.is_empty() {
                 let mut spec = ServiceSpec::default();
                 spec.endpoint_spec.get_or_insert_default().ports = ports;
                 let problem = probe(api, &stack, &name, old, spec).await?;

@@ -11,7 +11,7 @@ use shoal_types::{object::project::Action, unattended::Outcome};
 use tokio::time::{sleep, timeout};
 
 use super::{
-    configs,
+    
     context::Context,
     queue::{LeaseObserver, POLL},
     retry::retry,
@@ -19,7 +19,7 @@ use super::{
 };
 use crate::{
     error::{CliError, Result},
-    model::{history::History, stack::Stack},
+    
 };
 
 const RENEWAL: Duration = Duration::from_secs(3);
@@ -33,9 +33,7 @@ pub struct Lease {
     pub cx: Context,
     pub spec: LeaseSpec,
     unfenced: Context,
-    /// The stack's history, if that and the lease are [`configs`].
-    configs: Option<History>,
-    /// `None` after the release, or if the leader has no lease for this action.
+    /// `None` after the release.
     id: RefCell<Option<String>>,
 }
 
@@ -43,39 +41,22 @@ impl Lease {
     /// Fails if a deployment is running. Waits for the lease of a killed client to expire.
     pub(crate) async fn acquire(
         cx: &Context,
-        history: &History,
         mut spec: LeaseSpec,
     ) -> Result<Self> {
         spec.user = cx.caller.user();
-        let id = if history.activity.is_none() && !spec.action.is_deployment() {
-            // An older leader would take the lease for a deployment, and pause automatic updates.
-            until_free(cx, &spec.name).await?;
-            None
-        } else if history.uses_configs {
-            Some(
-                retry(cx, async |_| {
-                    configs::acquire(cx, &Stack(&spec.name), &spec.user).await
-                })
-                .await?,
-            )
-        } else {
-            Some(create(cx, &spec).await?)
-        };
+        let id = create(cx, &spec).await?;
 
         let mut fenced = cx.clone();
-        if let Some(id) = id.as_ref().filter(|_| !history.uses_configs) {
-            fenced.api = fenced.api.with_lease(id);
-        }
+        fenced.api = fenced.api.with_lease(&id);
         Ok(Self {
             cx: fenced,
             spec,
             unfenced: cx.clone(),
-            configs: history.uses_configs.then(|| history.clone()),
-            id: id.into(),
+            id: Some(id).into(),
         })
     }
 
-    pub fn is_held(&self) -> bool {
+    fn is_held(&self) -> bool {
         self.id.borrow().is_some()
     }
 
@@ -98,7 +79,6 @@ impl Lease {
         let id = self.id.borrow().clone();
         match id {
             None => Ok(()),
-            Some(id) if self.configs.is_some() => configs::renew(&self.unfenced, &id).await,
             Some(id) => Ok(self.unfenced.renew_lease(&id).await?),
         }
     }
@@ -107,11 +87,6 @@ impl Lease {
     /// `None` if it could not be recorded.
     pub async fn commit(&self, names: &[String], report: LeaseRelease) -> Result<Option<u64>> {
         let cx = &self.unfenced;
-        if let Some(history) = &self.configs {
-            let number = configs::record(cx, &Stack(&self.spec.name), history, names).await;
-            self.release(LeaseRelease::default()).await;
-            return Ok(number.inspect_err(|error| cx.note(error.to_string())).ok());
-        }
 
         let Some(id) = self.id.take() else {
             return Ok(None);
@@ -127,13 +102,7 @@ impl Lease {
     /// Releases the lease without a record. If that fails, the lease expires.
     pub async fn release(&self, body: LeaseRelease) {
         let Some(id) = self.id.take() else { return };
-        let request = async {
-            if self.configs.is_some() {
-                return configs::remove(&self.unfenced, &id).await;
-            }
-            self.unfenced.release_lease(&id, &body).await?;
-            Ok(())
-        };
+        let request = self.unfenced.release_lease(&id, &body);
         let _ = timeout(REQUEST_TIMEOUT, request).await;
     }
 }
@@ -142,16 +111,16 @@ impl Lease {
 /// follows an interruption.
 pub async fn with_leases(
     cx: &Context,
-    specs: Vec<(&History, LeaseSpec)>,
+    specs: Vec<LeaseSpec>,
     advice: &str,
     work: impl AsyncFnOnce(&[Lease]) -> Result,
 ) -> Result {
     let mut leases = Vec::new();
     let run = async {
-        for (history, spec) in specs {
+        for spec in specs {
             let cx = cx.for_stack(&spec.name);
             let next =
-                while_held(&leases, Lease::acquire(&cx, history, spec).boxed_local()).await?;
+                while_held(&leases, Lease::acquire(&cx, spec).boxed_local()).await?;
             leases.push(next);
         }
         while_held(&leases, work(&leases).boxed_local()).await
@@ -201,17 +170,3 @@ async fn create(cx: &Context, spec: &LeaseSpec) -> Result<String> {
     }).await
 }
 
-/// Fails if a deployment is running.
-async fn until_free(cx: &Context, name: &str) -> Result {
-    let mut observer = LeaseObserver::default();
-    Wait::unlimited(cx)
-        .every(POLL)
-        .until(async |_| {
-            // Docker and older releases store no deployments.
-            let Some(lease) = cx.deployments(name).await.unwrap_or_default().lease else {
-                return Ok(Some(()));
-            };
-            Ok(observer.is_free(cx, &lease, name)?.then_some(()))
-        })
-        .await
-}

@@ -6,7 +6,6 @@ pub(crate) mod builds;
 mod certificate_wait;
 pub mod checks;
 pub mod completed;
-pub(crate) mod configs;
 pub mod context;
 pub mod converge;
 pub mod differences;

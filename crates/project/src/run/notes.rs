@@ -29,7 +29,7 @@ impl Notes {
         let dns = options.resolves_hosts.then(|| dns(desired));
         let (dns, volumes, differences) = tokio::join!(
             OptionFuture::from(dns),
-            anonymous::notes(inspector, desired, &self.images, existing, self.cluster),
+            anonymous::notes(inspector, desired, &self.images, existing),
             differences::notes(inspector, plan, desired),
         );
         if desired.services.iter().all(|new| is_compose(&new.spec)) {

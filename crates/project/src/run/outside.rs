@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use shoal_api_types::{
-    client::{ClientError, DataKind, Filters},
+    client::{ DataKind, Filters},
     wire::{Secret, Service},
 };
 
@@ -61,11 +61,11 @@ impl Deployment<'_> {
         concurrently(scopes).await.into_iter().collect()
     }
 
-    /// Docker and older releases store the labels of routes without effect.
+    /// Docker stores the labels of routes without effect.
     async fn router_warning(&self) -> Option<String> {
         self.desired.routes().next()?;
         let error = self.cx.router().await.err()?;
-        (error.status() == Some(404)).then(|| format!("WARNING: {}", explain(error)))
+        (error.status() == Some(404)).then(|| "WARNING: the daemon does not support routes, so their labels have no effect".to_owned())
     }
 
     /// Fails if the deployment would stop halfway.
@@ -151,12 +151,3 @@ impl Outside {
     }
 }
 
-/// Replaces the "page not found" of Docker and of older releases.
-pub fn explain(error: ClientError) -> CliError {
-    if error.status() == Some(404) {
-        return CliError::message(
-            "the daemon does not support routes: upgrade it to the release of this client",
-        );
-    }
-    error.into()
-}

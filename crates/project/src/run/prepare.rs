@@ -55,7 +55,7 @@ pub(crate) async fn run(
     let read: Result<_> = Box::pin(read).await;
 
     // Errors in the files are reported first, even if there is no cluster.
-    let assumed = Facts::assumed();
+    let assumed = Facts::default();
     let translated = translate(
         &mut loaded,
         read.as_ref().map_or(&assumed, |(facts, ..)| facts),
@@ -136,7 +136,7 @@ pub(crate) async fn run(
         prunes: options.prunes,
     };
     let forecast =
-        groups::plan(&mut deployment, &existing, &mut loaded, cluster, forecaster).await?;
+        groups::plan(&mut deployment, &existing, &mut loaded, forecaster).await?;
     subset::restrict(&mut deployment.desired, &existing, &selected);
     deployment.check(&existing, &outside, &survey.all_services)?;
 
@@ -199,7 +199,7 @@ pub(crate) async fn run(
         notes,
         snapshot_volumes: protection.snapshot_volumes,
         has_protected_data: protection.has_protected_data,
-        provenance: cluster.supports_changes.then_some(provenance),
+        provenance: Some(provenance),
         ..Prepared::default()
     })
 }
@@ -239,7 +239,7 @@ pub(crate) async fn check_support(cx: &Context, stack: &Stack<'_>, desired: &Des
     match cx.stack_responses(stack.0).await {
         Ok(_) => Ok(()),
         Err(error) if error.status() == Some(404) => Err(CliError::message(format!(
-            "the cluster does not support {PAGES} and {ROLLBACK}: upgrade its nodes to the release of this client"
+            "the daemon does not support {PAGES} and {ROLLBACK}, which need Shoal"
         ))),
         Err(error) => {
             Err(CliError::from(error).wrap(format!("cannot use {PAGES} or {ROLLBACK}: "), ""))

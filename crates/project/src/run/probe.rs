@@ -59,7 +59,7 @@ pub struct Request<'a> {
     pub host: &'a str,
     pub path: &'a str,
     pub https: bool,
-    /// The token that this cluster's routers answer. It is empty if they are too old for that.
+    /// The token that this cluster's routers answer.
     pub token: &'a str,
     /// Whether the page is requested too, which would wake a sleeping service.
     pub wants_page: bool,

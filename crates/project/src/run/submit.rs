@@ -2,7 +2,7 @@
 
 use shoal_api_types::{
     client::Filters,
-    wire::{DeploymentCheck, Service, ServiceSpec},
+    wire::{ Service, ServiceSpec},
 };
 use shoal_types::image::digest_of;
 
@@ -24,8 +24,6 @@ pub struct Submitter<'a> {
     /// The value of `--resolve-image`.
     pub resolve_image: &'a str,
     pub with_registry_auth: bool,
-    /// The marks of a restored record that is a config. Otherwise the cluster has them.
-    pub confined: &'a str,
 }
 
 impl<'a> Submitter<'a> {
@@ -39,7 +37,6 @@ impl<'a> Submitter<'a> {
                 "changed"
             },
             with_registry_auth: options.with_registry_auth,
-            confined: "",
         }
     }
 
@@ -172,14 +169,13 @@ impl<'a> Submitter<'a> {
                 .line(format!("Updating service {name} (id: {})", old.id))?;
             let update = self
                 .cx
-                .replace_service(old, spec)
-                .query("confined", self.confined);
+                .replace_service(old, spec);
             let updated = update.registry_auth(auth.as_deref()).await;
             updated.map_err(failed("update", "service", name))?.warnings
         } else {
             self.cx.line(format!("Creating service {name}"))?;
             let create = self.cx.create_service(spec, auth.as_deref());
-            let created = create.query("confined", self.confined).await;
+            let created = create.await;
             created.map_err(failed("create", "service", name))?.warnings
         };
         self.cx.notes(warnings.into_iter().flatten());
@@ -189,17 +185,6 @@ impl<'a> Submitter<'a> {
     /// With `--with-registry-auth`, sends the current credentials to services that need no update.
     pub(crate) async fn renew_credentials(&self, unchanged: &[&Service]) -> Result {
         if !self.with_registry_auth || unchanged.is_empty() {
-            return Ok(());
-        }
-        if !self
-            .cx
-            .check_deployment(&DeploymentCheck::default())
-            .await?
-            .supports_projects
-        {
-            self.cx.note(
-                "WARNING: unchanged services keep their old registry credentials until all nodes run release 0.4.0 or later. Send new ones with: shoal service update --with-registry-auth SERVICE",
-            );
             return Ok(());
         }
 

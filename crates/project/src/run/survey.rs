@@ -2,13 +2,13 @@
 
 use futures_util::future::OptionFuture;
 use shoal_api_types::{
-    client::{Client, DataKind, Endpoint, Filters},
+    client::{Client, ClientError, DataKind, Endpoint, Filters},
     convert::options,
-    wire::{DeploymentCheck, DeploymentResult, DeploymentVerdict, Info, Node, SwarmVolume},
+    wire::{DeploymentCheck,  DeploymentVerdict, Info, Node, SwarmVolume},
 };
-use shoal_types::object::Deployer;
+use shoal_types::{object::Deployer, release::Unsupported};
 
-use super::{configs, context::Context, retry::retry, variables};
+use super::{ context::Context, retry::retry, variables};
 use crate::{
     error::{CliError, Result},
     model::{
@@ -60,7 +60,7 @@ impl Survey {
             existing: existing?,
             tasks: tasks?,
             history: history?,
-            variables: variables?,
+            variables: Some(variables?),
             all_services: all_services?,
         };
         Ok(survey.normalized())
@@ -119,7 +119,7 @@ impl Manager {
         let features = match features {
             Err(error) if matches!(error.status(), Some(404 | 405 | 501)) => {
                 return Err(CliError::message(format!(
-                    "the leader of {endpoint} runs Docker or Shoal 0.2.0, which shoal deploy does not support: upgrade the nodes, or use shoal stack deploy"
+                    "{endpoint} runs Docker, which shoal deploy does not support: use shoal stack deploy, or move to Shoal with shoal migrate"
                 )));
             }
             features => features?,
@@ -135,8 +135,6 @@ impl Manager {
             can_encrypt: self.features.can_encrypt,
             has_plain_traffic: swarm.nodes > 1
                 && spec.encryption_config.encrypt_traffic != Some(true),
-            supports_changes: self.features.supports_changes,
-            supports_projects: self.features.supports_projects,
             reads_traefik_labels: self.features.traefik_labels,
             has_volume_policy: labels.contains_key(options::VOLUMES),
         }
@@ -145,26 +143,10 @@ impl Manager {
 
 impl History {
     pub async fn read(api: &Client, stack: &Stack<'_>) -> Result<Self> {
-        let deployments = match api.deployments(stack.0).await {
-            Err(error) if matches!(error.status(), Some(404 | 501)) => {
-                return configs::history(api, stack).await;
-            }
-            deployments => deployments?,
-        };
+        let deployments = api.deployments(stack.0).await?;
+        // The manager that answers may be newer than its leader.
+        let activity = deployments.activity.ok_or(ClientError::from(Unsupported::Daemon))?;
 
-        let mut commit = deployments.commit;
-        // Release 0.4.0 reports neither the volumes nor the commit here.
-        if deployments.volumes.is_none() {
-            let mut entries = api
-                .deployment_history(stack.0)
-                .await
-                .unwrap_or_default()
-                .entries
-                .into_iter();
-            commit = entries
-                .find(|entry| entry.result == DeploymentResult::Deployed)
-                .and_then(|entry| entry.commit);
-        }
 
         let records = deployments.records.into_iter().map(|record| Record {
             id: record.id,
@@ -175,19 +157,17 @@ impl History {
                 token: record.token,
             },
             services: record.services,
-            confined: String::new(),
         });
         Ok(Self {
-            activity: deployments.activity.map(Into::into),
+            activity: activity.into(),
             records: records.collect(),
             unfinished: deployments.lease.filter(|lease| lease.is_partial),
             fork: deployments.fork.map(|status| status.rules()),
-            uses_configs: false,
             recipe: deployments.recipe,
             follows_restore: deployments.follows_restore,
             follows_git: deployments.follows_git,
             has_updates: deployments.has_updates,
-            commit,
+            commit: deployments.commit,
             losses: deployments.losses,
             storage: Storage {
                 writers: deployments.writers,
@@ -229,7 +209,7 @@ pub async fn snapshot(cx: &Context, stack: &Stack<'_>) -> Result<Snapshot> {
     .await
 }
 
-/// Returns the repository that `stack` follows. Docker and older releases follow none.
+/// Returns the repository that `stack` follows. Docker follows none.
 pub async fn followed_source(api: &Client, stack: &str) -> Result<Option<String>> {
     match api.follow_status(stack).await {
         Err(error) if matches!(error.status(), Some(400..=499 | 501 | 503)) => Ok(None),

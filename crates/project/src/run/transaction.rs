@@ -115,7 +115,7 @@ impl Transaction<'_> {
 
         let mut cancellation = cx.caller.cancellation();
         let lease = tokio::select! {
-            lease = Box::pin(Lease::acquire(cx, self.history, spec)) => lease?,
+            lease = Box::pin(Lease::acquire(cx, spec)) => lease?,
             error = &mut cancellation => return Err(error),
         };
         let replaces_commit = self.history.follows_git
@@ -379,10 +379,8 @@ impl Transaction<'_> {
         stored: &[Secret],
         report: &Report,
     ) -> Result {
-        let confined = self.restored.map_or("", |record| &record.confined);
         let submitter = Submitter {
             cx,
-            confined,
             ..self.submitter
         };
 

@@ -57,7 +57,6 @@ impl Earlier {
             is_checkout,
             is_fork: survey.project.history.fork.is_some(),
             local_node: is_local.then(|| swarm.node_id.clone()),
-            supports_updates: survey.manager.features.supports_changes,
             ..Self::default()
         }
     }
@@ -102,7 +101,7 @@ pub(crate) async fn read_earlier(
             .filter(|path| matches!(fs::exists(path), Ok(false)))
             .collect();
     }
-    if has_binds(loaded) && survey.manager.features.supports_projects {
+    if has_binds(loaded) {
         earlier.read_volumes(api, survey).await?;
     }
     Ok(earlier)

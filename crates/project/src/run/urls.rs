@@ -57,7 +57,7 @@ impl Addresses {
             cx.problems(stack.0),
         );
 
-        // An older manager has no list of problems.
+        // Docker has no list of problems.
         let mut closed_ports = problems.unwrap_or_default();
         closed_ports.retain(|problem| problem.kind == "port_taken");
         Ok(Self {
@@ -292,7 +292,7 @@ async fn timeout(cx: &Context, route: &Route, wait: &mut CertificateWait) -> Res
         {
             // The leader has just changed the certificate, so the next pass asks again.
             Err(error) if error.is_out_of_sequence() => wait.forget_retry(),
-            // An older leader lacks this request. The report names the other way to retry.
+            // The report names the other way to retry.
             Ok(()) | Err(_) => {}
         },
     }

@@ -11,22 +11,14 @@ use shoal_types::object::Sensitive;
 
 use crate::{error::Result, model::stack::Stack, translate::variables::checks};
 
-/// Returns `None` if the cluster is too old to have variables.
-pub async fn read(api: &Client, stack: &str) -> Result<Option<Vec<Variable>>> {
+pub async fn read(api: &Client, stack: &str) -> Result<Vec<Variable>> {
     read_for(api, stack, false).await
 }
 
 /// With `is_preview`, the stack inherits the variables of its pattern even if it does not expire yet.
-pub(crate) async fn read_for(
-    api: &Client,
-    stack: &str,
-    is_preview: bool,
-) -> Result<Option<Vec<Variable>>> {
+pub(crate) async fn read_for(api: &Client, stack: &str, is_preview: bool) -> Result<Vec<Variable>> {
     let call = api.clone().with_stack(stack).variables(stack);
-    match call.flag("preview", is_preview).await {
-        Err(error) if matches!(error.status(), Some(404 | 405 | 501)) => Ok(None),
-        stored => Ok(Some(stored?)),
-    }
+    Ok(call.flag("preview", is_preview).await?)
 }
 
 /// Returns the IDs of the stored variables that have no other value on this machine.

@@ -209,7 +209,7 @@ impl Cluster {
             },
             tasks: self.stack.tasks.clone(),
             history: History {
-                activity: Some(labelled_activity(name, all)),
+                activity: labelled_activity(name, all),
                 ..self.history.clone()
             },
             variables: Some(self.variables.clone()),
@@ -237,12 +237,11 @@ impl Cluster {
                         .cloned()
                         .collect(),
                 ),
-                supports_updates: true,
                 ..Earlier::default()
             }),
             storage: storage.clone(),
             equal_variables: Some(BTreeSet::new()),
-            ..Facts::assumed()
+            ..Facts::default()
         }
     }
 

@@ -201,7 +201,7 @@ impl World {
                 survey.check(Action::Deploy)?;
                 let history = &survey.history;
                 let (mut plan, _) =
-                    rollback::plan(&history.records[0], history, &survey.snapshot(), true)?;
+                    rollback::plan(&history.records[0], history, &survey.snapshot())?;
                 adjust::resume(&mut plan, &survey);
                 return self.execute(&plan);
             }

@@ -192,7 +192,7 @@ impl World<'_> {
             kept::apply(&mut record.services, &stack.services, &STACK, variables).unwrap();
         }
 
-        let (plan, names) = rollback::plan(&record, history, stack, true).unwrap();
+        let (plan, names) = rollback::plan(&record, history, stack).unwrap();
         let hazards = hazards::find(&View::of(&self.cluster.survey(STACK.0), &plan));
         assert!(
             !keeps_variables || hazards.iter().all(|hazard| hazard.kind != Kind::Secret),

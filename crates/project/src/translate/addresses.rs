@@ -9,20 +9,15 @@ use shoal_api_types::wire::IpamConfig;
 use shoal_compose::Loaded;
 use shoal_types::spec::Ipv4Net;
 
-use crate::model::{
-    desired::Desired,
-    existing::{Cluster, Existing},
-    stack::Stack,
-};
+use crate::model::{desired::Desired, existing::Existing, stack::Stack};
 
 /// Reserves the addresses, and adds a line for each to the plan. Returns a warning for each
-/// unusable address. These are not errors, because release 0.3.0 ignored the key.
+/// unusable address.
 pub fn apply(
     loaded: &mut Loaded,
     stack: &Stack<'_>,
     desired: &mut Desired,
     existing: &Existing,
-    cluster: Cluster,
 ) -> Vec<String> {
     let mut warnings = Vec::new();
     for (key, service) in &loaded.project.services.0 {
@@ -41,9 +36,7 @@ pub fn apply(
                 .get(network)
                 .filter(|found| !found.name.is_empty());
             let network = named.map_or_else(|| stack.scope(network), |found| found.name.clone());
-            let reserved = if !cluster.supports_projects {
-                Err("a node is older than 0.4.0")
-            } else if service.deploy.endpoint_mode.eq_ignore_ascii_case("dnsrr") {
+            let reserved = if service.deploy.endpoint_mode.eq_ignore_ascii_case("dnsrr") {
                 Err("endpoint_mode: dnsrr has no virtual IP")
             } else {
                 reserve(desired, existing, &network, &name, address)
@@ -118,15 +111,14 @@ mod tests {
             {"AuxiliaryAddresses": {"service:s_a": "10.9.0.2"}}
         ]}}]);
         let none = json!([]);
-        for (address, networks, supports_projects, expected) in [
-            ("10.9.0.2", &none, true, "is reached"),
-            ("10.9.0.2", &old, true, "is reached"),
-            ("10.9.0.3", &old, true, "created without it"),
-            ("10.9.0.2", &none, false, "older than"),
-            ("10.9.0.1", &none, true, "not a free"),
-            ("10.9.0.255", &none, true, "not a free"),
-            ("10.8.0.2", &none, true, "not a free"),
-            ("text", &none, true, "not a free"),
+        for (address, networks, expected) in [
+            ("10.9.0.2", &none, "is reached"),
+            ("10.9.0.2", &old, "is reached"),
+            ("10.9.0.3", &old, "created without it"),
+            ("10.9.0.1", &none, "not a free"),
+            ("10.9.0.255", &none, "not a free"),
+            ("10.8.0.2", &none, "not a free"),
+            ("text", &none, "not a free"),
         ] {
             let text = "services: {a: {image: x, networks: {default: {ipv4_address: IP}}}}\n\
                 networks: {default: {ipam: {config: [{subnet: 10.9.0.0/24}]}}}";
@@ -136,12 +128,8 @@ mod tests {
                 networks: typed(networks.clone()),
                 ..Existing::default()
             };
-            let cluster = Cluster {
-                supports_projects,
-                ..Cluster::default()
-            };
 
-            let warnings = apply(&mut loaded, &Stack("s"), &mut desired, &existing, cluster);
+            let warnings = apply(&mut loaded, &Stack("s"), &mut desired, &existing);
 
             let plan = [loaded.report.plan_notes.concat(), warnings.concat()].concat();
             assert!(plan.contains(expected), "{plan}");

@@ -85,11 +85,7 @@ fn service(spec: &mut ServiceSpec, must_complete: bool, cluster: Cluster) -> Vec
     let containers = spec.task_template.container_spec.iter();
     let has_volume = containers
         .flat_map(|container| &container.mounts)
-        .any(|mount| {
-            mount.kind == "volume"
-                && !mount.source.is_empty()
-                && (cluster.supports_projects || !mount.read_only)
-        });
+        .any(|mount| mount.kind == "volume" && !mount.source.is_empty());
     if has_volume && !cluster.has_volume_policy && !spec.labels.contains_key(options::VOLUMES) {
         spec.labels
             .insert(options::VOLUMES.to_owned(), "follow".to_owned());

@@ -35,10 +35,8 @@ pub fn apply(loaded: &mut Loaded, existing: &Existing, cluster: Cluster) {
                 .notices
                 .push(format!("WARNING: {name}: {warning}"));
         }
-        if cluster.supports_projects {
-            let label = service.deploy.labels.entry(options::COMPOSE.to_owned());
-            label.or_insert_with(|| "true".to_owned());
-        }
+        let label = service.deploy.labels.entry(options::COMPOSE.to_owned());
+        label.or_insert_with(|| "true".to_owned());
 
         if has_own_traefik || has_routes(service) {
             continue;
@@ -63,7 +61,7 @@ pub fn apply(loaded: &mut Loaded, existing: &Existing, cluster: Cluster) {
 
 /// Returns the services with their completed Traefik labels, if the cluster serves those.
 fn members(loaded: &Loaded, cluster: Cluster) -> BTreeMap<String, Member> {
-    if cluster.reads_traefik_labels && cluster.supports_changes {
+    if cluster.reads_traefik_labels {
         completed(loaded, written_labels)
     } else {
         BTreeMap::new()
@@ -212,8 +210,6 @@ mod tests {
     fn applied(services: &str, reads_traefik_labels: bool) -> Loaded {
         let (_root, mut loaded) = load(&[("compose.yaml", &format!("services:{services}"))]);
         let cluster = Cluster {
-            supports_projects: true,
-            supports_changes: true,
             reads_traefik_labels,
             ..Cluster::default()
         };
@@ -384,30 +380,6 @@ mod tests {
         }
     }
 
-    #[test]
-    fn an_older_cluster_gets_no_label_that_it_would_refuse() {
-        for (label, has_route) in [
-            ("enable: 'true'", true),
-            ("port: 80", false),
-            ("http.middlewares.m.headers.SSLHost: a.test", false),
-        ] {
-            let text = format!("services:{SITE}      traefik.{label}\n");
-            let (_root, mut loaded) = load(&[("compose.yaml", &text)]);
-            apply(
-                &mut loaded,
-                &Existing::default(),
-                Cluster {
-                    reads_traefik_labels: true,
-                    ..Cluster::default()
-                },
-            );
-
-            let labels = &loaded.project.services.0["web"].deploy.labels;
-            assert_eq!(traefik::has_any(labels), has_route, "{label}");
-            assert!(loaded.report.check().is_ok());
-        }
-    }
-
     /// Deploys `services` without routes, and again. Returns the routes and hazards of one service.
     fn redeployed(services: &str, name: &str) -> (usize, Vec<String>) {
         let old = spec(&desired(&mut applied(services, false)), name).clone();
@@ -417,7 +389,6 @@ mod tests {
             ..Existing::default()
         };
         let cluster = Cluster {
-            supports_changes: true,
             reads_traefik_labels: true,
             ..Cluster::default()
         };

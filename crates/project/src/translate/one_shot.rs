@@ -11,7 +11,7 @@ use shoal_compose::Condition;
 
 use crate::model::{
     desired::Desired,
-    existing::{Cluster, Existing},
+    existing::Existing,
     spec::{self, no_healthcheck},
 };
 
@@ -21,7 +21,7 @@ const UNCHECKED: &str =
     "Run without the image's health check, if any, which could stop a one-time command";
 
 /// Sets restart policies and health checks, and returns the plan's lines for those that are new.
-pub(crate) fn apply(desired: &mut Desired, existing: &Existing, cluster: Cluster) -> Vec<String> {
+pub(crate) fn apply(desired: &mut Desired, existing: &Existing) -> Vec<String> {
     let mut notes = [ALWAYS, AUTO, UNCHECKED].map(|text| (text, Vec::new()));
     let [(_, always), (_, auto), (_, unchecked)] = &mut notes;
 
@@ -39,7 +39,7 @@ pub(crate) fn apply(desired: &mut Desired, existing: &Existing, cluster: Cluster
         if !is_job && spec.task_template.restart_policy.is_none() {
             // A new policy would replace the tasks of a service that an earlier release deployed.
             let keeps_policy = old.is_some_and(|old| old.task_template.restart_policy.is_none());
-            if is_server || keeps_policy || !cluster.supports_projects {
+            if is_server || keeps_policy {
                 always.extend(old.is_none().then(|| name.clone()));
             } else {
                 restart_unless_one_shot(spec);
@@ -140,7 +140,7 @@ services:
   running: {image: x, command: work, restart: on-failure}
 "#;
 
-    fn applied(supports_projects: bool) -> (Desired, Vec<String>) {
+    fn applied() -> (Desired, Vec<String>) {
         let (_root, mut loaded) = load(&[("compose.yaml", PROJECT)]);
         let mut desired = desired(&mut loaded);
         let existing = Existing {
@@ -150,17 +150,13 @@ services:
             ])),
             ..Existing::default()
         };
-        let cluster = Cluster {
-            supports_projects,
-            ..Cluster::default()
-        };
-        let notes = apply(&mut desired, &existing, cluster);
+        let notes = apply(&mut desired, &existing);
         (desired, notes)
     }
 
     #[test]
     fn servers_keep_their_restarts_and_health_checks_and_migrations_do_not() {
-        let (desired, notes) = applied(true);
+        let (desired, notes) = applied();
 
         for (name, condition, is_checked) in [
             ("s_web", "", true),
@@ -186,15 +182,6 @@ services:
                 format!("{AUTO}: s_cache, s_seed"),
                 format!("{UNCHECKED}: s_once, s_seed"),
             ]
-        );
-    }
-
-    #[test]
-    fn beside_an_older_node_the_plan_says_that_a_seed_repeats() {
-        let (_, notes) = applied(false);
-        assert_eq!(
-            notes[0],
-            format!("{ALWAYS}: s_cache, s_db, s_pool, s_seed, s_web")
         );
     }
 }

@@ -44,20 +44,6 @@ pub struct Facts {
     pub equal_variables: Option<BTreeSet<String>>,
 }
 
-impl Facts {
-    /// The facts for checking the files when no cluster answers.
-    pub fn assumed() -> Self {
-        Self {
-            cluster: Cluster {
-                supports_projects: true,
-                supports_changes: true,
-                ..Cluster::default()
-            },
-            isolation: facts::Facts::assumed(),
-            ..Self::default()
-        }
-    }
-}
 
 pub struct Translation {
     /// All services, because groups and paths depend on those that are not selected too.
@@ -74,12 +60,6 @@ pub fn translate(loaded: &mut Loaded, facts: &Facts, options: &Options) -> Resul
 
     labels::apply(loaded, existing, cluster);
     route_keys::apply(loaded, cluster);
-    if loaded.project.updates.options().is_some() && !cluster.supports_changes {
-        loaded.report.problem(
-            &["x-updates"],
-            "needs release 0.5.0 on all nodes: upgrade them, or remove the key",
-        );
-    }
     pull_policy::check(loaded);
     adapt::services(loaded);
     after_migration::reuse(loaded, stack, existing, options.images);
@@ -89,7 +69,7 @@ pub fn translate(loaded: &mut Loaded, facts: &Facts, options: &Options) -> Resul
     let uploads = facts
         .paths
         .as_ref()
-        .map(|earlier| paths::apply(loaded, stack, earlier, cluster.supports_projects));
+        .map(|earlier| paths::apply(loaded, stack, earlier));
     rehearse::store(loaded, stack, &mounted);
     if facts
         .paths
@@ -100,10 +80,7 @@ pub fn translate(loaded: &mut Loaded, facts: &Facts, options: &Options) -> Resul
     }
     let mut builds = builds::requests(loaded, options.images);
     builds::drop_build_secrets(loaded);
-    // The notes so far follow from the files, so every deployment has the same ones.
-    if cluster.supports_projects {
-        loaded.report.standing_notes = take(&mut loaded.report.plan_notes);
-    }
+loaded.report.standing_notes = take(&mut loaded.report.plan_notes);
 
     let mut desired = match &facts.equal_variables {
         Some(equal) => variables::convert(loaded, stack, &existing.services, equal)?,
@@ -132,7 +109,6 @@ pub fn translate(loaded: &mut Loaded, facts: &Facts, options: &Options) -> Resul
         &existing.services,
         &facts.storage,
         options.prunes,
-        cluster.supports_changes,
     )?;
     renames::check_variables(&desired, stack, loaded.stored())?;
 
@@ -143,9 +119,9 @@ pub fn translate(loaded: &mut Loaded, facts: &Facts, options: &Options) -> Resul
     loaded
         .report
         .plan_notes
-        .extend(one_shot::apply(&mut desired, existing, cluster));
+        .extend(one_shot::apply(&mut desired, existing));
     let defaults = defaults::apply(&mut desired, existing, cluster);
-    let warnings = addresses::apply(loaded, stack, &mut desired, existing, cluster);
+    let warnings = addresses::apply(loaded, stack, &mut desired, existing);
     loaded.report.notices.extend(warnings);
     if let Some(fork) = &facts.fork {
         loaded

@@ -128,14 +128,13 @@ pub(crate) fn pairs<'a>(
     best.collect()
 }
 
-/// Sets [`Desired::renamed`], and passes anonymous volumes on if the cluster `can_inherit`. Fails
+/// Sets [`Desired::renamed`], and passes anonymous volumes on. Fails
 /// if a service that stays would share its data with one that may be its successor.
 pub(crate) fn apply(
     desired: &mut Desired,
     services: &[Service],
     storage: &Storage,
     prunes: bool,
-    can_inherit: bool,
 ) -> Result {
     let find = |name: &str| services.iter().find(|service| service.spec.name == name);
     let before: Vec<_> = services
@@ -165,7 +164,7 @@ pub(crate) fn apply(
                 )));
             }
             Likeness::Similar => continue,
-            Likeness::SameProgram if !(can_inherit && is_same_project) => continue,
+            Likeness::SameProgram if !is_same_project => continue,
             Likeness::Rival | Likeness::SameProgram | Likeness::Successor => {}
         }
         renamed.insert(old.clone(), new.clone());
@@ -180,11 +179,11 @@ pub(crate) fn apply(
                 .iter()
                 .filter(|old| renamed.get(&old.spec.name) == Some(&spec.name));
             let owner = predecessors.find(|old| {
-                can_inherit && storage.has_anonymous_volumes(old) && has_same_image(&old.spec, spec)
+                storage.has_anonymous_volumes(old) && has_same_image(&old.spec, spec)
             });
             owner
                 .and_then(prefix_of)
-                .or_else(|| left_for(spec, storage).filter(|_| can_inherit))
+                .or_else(|| left_for(spec, storage))
         };
         spec.labels
             .extend(prefix.map(|prefix| (INHERITED_LABEL.to_owned(), prefix)));

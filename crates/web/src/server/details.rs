@@ -138,10 +138,7 @@ async fn deployments(
         return None;
     }
     let history = call(api.deployment_history(&location.name)).await;
-    Some(history.map_err(|error| match error.status().as_u16() {
-        404 => "The cluster's managers are too old to keep a history.".to_owned(),
-        _ => error.to_string(),
-    }))
+    Some(history.map_err(|error| error.to_string()))
 }
 
 /// A view is useful without its variables, so a failure here is not an error.

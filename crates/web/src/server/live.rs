@@ -28,7 +28,7 @@ use super::{
     sessions::Session,
 };
 use crate::{
-    location::{Location, View},
+    location::View,
     patch::Shown,
     views::{self, Data, Frame, Page},
 };
@@ -161,16 +161,11 @@ async fn follow(
     tokio::select! {
         error = load::follow(api, frame, &data) => error,
         () = patches => ApiError::Closed,
-        () = Box::pin(show_logs(api, &frame.location, search, out)), if has_log => ApiError::Closed,
+        () = Box::pin(show_logs(api, search, out)), if has_log => ApiError::Closed,
     }
 }
 
-async fn show_logs(
-    api: &Client,
-    location: &Location,
-    search: Result<LogSearch, String>,
-    out: &Events,
-) {
+async fn show_logs(api: &Client, search: Result<LogSearch, String>, out: &Events) {
     let (sender, mut updates) = mpsc::channel(1);
     let forward = async {
         while let Some(update) = updates.recv().await {
@@ -185,7 +180,7 @@ async fn show_logs(
         }
     };
     tokio::select! {
-        never = log_search::follow(api, location, search, sender) => match never {},
+        never = log_search::follow(api, search, sender) => match never {},
         () = forward => {}
     }
 }

@@ -17,15 +17,11 @@ use tokio::{
 
 use super::{
     load::{ApiError, call},
-    logs::{self, BACKLOG, BATCH_TIME, MAX_BATCH, Update, shortened},
+    logs::{BACKLOG, BATCH_TIME, MAX_BATCH, Update, shortened},
     response::{self, Response},
     sessions::Session,
 };
-use crate::{
-    location::{Location, View},
-    log_filter,
-    views::LogLine,
-};
+use crate::{location::Location, log_filter, views::LogLine};
 
 const RETRY: Duration = Duration::from_secs(5);
 const TEXT: &str = "text/plain; charset=utf-8";
@@ -42,7 +38,6 @@ pub(super) fn request(location: &Location, overview: &Overview) -> Result<LogSea
 /// Sends the newest matching lines, and then new ones. It starts again if the stream breaks.
 pub(super) async fn follow(
     api: &Client,
-    location: &Location,
     search: Result<LogSearch, String>,
     out: mpsc::Sender<Update>,
 ) -> Infallible {
@@ -59,10 +54,6 @@ pub(super) async fn follow(
 
     while let Err(error) = read(api, &search, &out).await {
         let status = error.status().as_u16();
-        // An older leader cannot search.
-        if error.refusal().is_some() && location.view == View::Logs && location.logs.is_empty() {
-            return logs::follow(api, &location.name, out).await;
-        }
         let _ = out
             .send(Update::Failed(format!("Failed to read the logs: {error}")))
             .await;

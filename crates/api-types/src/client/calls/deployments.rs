@@ -6,7 +6,6 @@ use crate::{
 };
 
 impl Client {
-    /// Fails with status 404 or 501 while a node is older than release 0.4.0.
     pub fn deployments(&self, stack: &str) -> Call<wire::Deployments> {
         let call = self.get(&["swarm", "deployments"]);
         call.query("stack", stack).decode()
@@ -17,7 +16,6 @@ impl Client {
         self.get(&["swarm", "stacks", stack, "images"]).decode()
     }
 
-    /// Fails with status 404 if the manager or the leader is too old.
     pub fn deployment_history(&self, stack: &str) -> Call<wire::DeploymentHistory> {
         let call = self.get(&["swarm", "deployments", "history"]);
         call.query("stack", stack).decode()

@@ -6,7 +6,6 @@ use crate::{
 };
 
 impl Client {
-    /// Fails with status 404 or 501 while a node is too old for variables.
     pub fn variables(&self, stack: &str) -> Call<Vec<wire::Variable>> {
         let call = self.get(&["swarm", "variables"]);
         call.query("stack", stack).decode()

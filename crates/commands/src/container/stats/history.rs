@@ -36,14 +36,7 @@ pub(super) async fn run(api: &Client, names: &[String], period: Period, format: 
         api.service_history(&id, period).await?
     } else {
         let container = find::inspect(api, name).await?;
-        match api.container_history(&container.id, period).await {
-            Err(error) if error.is_not_found() => {
-                return Err(CliError::message(format!(
-                    "the daemon that runs {name} keeps no history: upgrade it"
-                )));
-            }
-            history => history?,
-        }
+        api.container_history(&container.id, period).await?
     };
     let zone = display_zone();
     let rows: Vec<Row> = history

@@ -29,12 +29,10 @@ use crate::{
 /// The labels to set or remove, by the node's ID and their key.
 pub(in crate::migrate) type NodeLabels = BTreeMap<(String, String), Option<String>>;
 
-/// `can_replace` says whether all nodes understand [`Constraint::REPLACES`].
 pub(in crate::migrate) fn apply(
     projects: &mut [Project],
     storage: &mut Storage<'_>,
     nodes: &[Node],
-    can_replace: bool,
 ) -> NodeLabels {
     let mut labels = NodeLabels::new();
     for project in projects {
@@ -42,7 +40,7 @@ pub(in crate::migrate) fn apply(
             let Some(copied) = project.copied.get(&spec.name) else {
                 continue;
             };
-            constraints(storage, spec, can_replace, &mut labels);
+            constraints(storage, spec, &mut labels);
             if !copied.is_empty() {
                 check_successors(storage, spec, copied);
                 keep_with_data(storage, spec, copied, nodes, &mut labels);
@@ -73,12 +71,7 @@ pub(in crate::migrate) fn apply(
 }
 
 /// Labels the successors so that they meet the constraints that Swarm's nodes have met.
-fn constraints(
-    storage: &mut Storage<'_>,
-    spec: &mut ServiceSpec,
-    can_replace: bool,
-    labels: &mut NodeLabels,
-) {
+fn constraints(storage: &mut Storage<'_>, spec: &mut ServiceSpec, labels: &mut NodeLabels) {
     let survey = storage.survey;
     let all = &mut spec
         .task_template
@@ -86,7 +79,7 @@ fn constraints(
         .get_or_insert_default()
         .constraints;
     // A cluster of three nodes usually has no workers.
-    if can_replace && all.iter().any(|constraint| selects_workers(constraint)) {
+    if all.iter().any(|constraint| selects_workers(constraint)) {
         let managers = survey
             .nodes
             .iter()
@@ -107,12 +100,6 @@ fn constraints(
             .unwrap_or_default()
             .trim();
         let is_portable = attribute(&Value::Null, key).is_none() && !selects_workers(&constraint);
-        if !is_portable && !can_replace {
-            storage
-                .omitted
-                .insert(format!("{}: the constraint {constraint}", spec.name));
-            continue;
-        }
 
         let label = format!("{}{key}", Constraint::REPLACES);
         for new in storage.successors.values().filter(|_| !is_portable) {

@@ -24,6 +24,7 @@ use std::{net::IpAddr, path::PathBuf};
 use futures_util::{FutureExt, future::join_all};
 use shoal_api_types::wire::{Node, SwarmInfo};
 use shoal_project::run::retry::retry;
+use shoal_types::release::{Release, Unsupported};
 
 use self::{
     context::Selection,
@@ -284,6 +285,11 @@ async fn add(
     }
     let nodes = existing.as_ref().map(|swarm| swarm.nodes.clone());
     let nodes = nodes.unwrap_or_default();
+    // Nodes are upgraded one at a time, and this release would refuse those that still wait.
+    let is_old = |node: &Node| Release::is_unsupported(&node.description.engine.engine_version);
+    if nodes.len() > 1 && nodes.iter().any(is_old) && !matches!(purpose, Purpose::Recover(..)) {
+        return Err(CliError::message(Unsupported::Daemon.to_string()));
+    }
     let members = members(servers, &states, &nodes)?;
     let hosts = servers.iter().zip(&members);
     let mut hosts: Vec<_> = hosts.map(|(server, node)| host(server, *node)).collect();

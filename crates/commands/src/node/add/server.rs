@@ -75,7 +75,7 @@ impl Server {
         let sudo = if is_root { "" } else { "sudo -n " };
         let relay = format!("{sudo}{UPLOAD}/shoal --host unix:///run/shoal/shoal.sock");
         let mut server = Self {
-            api: Client::new(endpoint(ssh.clone(), &relay)),
+            api: Client::new(endpoint(ssh.clone(), &relay)).for_any_release(),
             ssh,
             sudo,
             with_packages,

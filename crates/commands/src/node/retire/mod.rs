@@ -13,7 +13,7 @@ use shoal_api_types::{
     wire::{LocalNodeState, RetirePlan, RetireRequest},
 };
 use shoal_project::{
-    error::{is_transient, unsupported},
+    error::is_transient,
     run::{retry::retry, wait::Wait},
     text::printable::one_line,
 };
@@ -133,7 +133,7 @@ pub(super) async fn run(session: &Session, args: &RetireArgs) -> Result {
 fn explain(error: ClientError) -> CliError {
     match &error {
         ClientError::Refused { body, .. } if body.object.is_some() => error.into(),
-        _ => unsupported("shoal node retire")(error),
+        _ => error.into(),
     }
 }
 

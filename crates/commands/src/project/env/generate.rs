@@ -2,10 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use shoal_api_types::{
-    client::Client,
-    wire::{DeploymentCheck, Service, Variable, VariableChange, VariableSpec},
-};
+use shoal_api_types::wire::{Service, Variable, VariableChange, VariableSpec};
 use shoal_project::model::{
     stack::Stack,
     variables::{Layout, Uses, find, uses::entry},
@@ -17,17 +14,6 @@ use crate::error::{CliError, Result};
 pub(super) fn value() -> String {
     let [high, low]: [u128; 2] = rand::random();
     format!("{high:032x}{low:032x}")
-}
-
-/// An older leader would ignore the condition of a change, and could replace a value.
-pub(super) async fn check_support(api: &Client) -> Result {
-    let features = api.check_deployment(&DeploymentCheck::default()).await?;
-    if features.supports_changes {
-        return Ok(());
-    }
-    Err(CliError::message(
-        "--generate needs release 0.5.0 on all nodes: upgrade them",
-    ))
 }
 
 /// Removes the changes that would replace or hide a stored value, and returns their names.

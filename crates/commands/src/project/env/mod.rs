@@ -13,7 +13,7 @@ use shoal_project::{
 
 use super::Project;
 use crate::{
-    error::{CliError, Result},
+    error::Result,
     opts::{
         Confirmation,
         hazards::{self, SafetyArgs},
@@ -99,7 +99,6 @@ pub(super) async fn run(project: &Project<'_>, args: &EnvArgs) -> Result {
             local.clone(),
         )?;
         if given.iter().any(|change| change.expected.is_some()) {
-            generate::check_support(&session.api).await?;
             for name in generate::omit_stored(&mut changes, &stored) {
                 output::line(format!("{name} keeps its stored value"))?;
             }
@@ -145,14 +144,7 @@ pub(super) async fn run(project: &Project<'_>, args: &EnvArgs) -> Result {
 
 async fn stored(project: &Project<'_>) -> Result<Vec<Variable>> {
     let api = &project.session.api;
-    run::variables::read(api, &project.name)
-        .await?
-        .ok_or_else(|| {
-            CliError::message(format!(
-                "a node of {} is too old to store variables: upgrade all nodes",
-                api.endpoint()
-            ))
-        })
+    run::variables::read(api, &project.name).await
 }
 
 impl ChangeFlags {

@@ -10,9 +10,7 @@ use clap::{ArgGroup, Args};
 use shoal_api_types::wire::{
     FollowPhase, FollowRequest, FollowStatus, UpdateOutcome, UpdateResult,
 };
-use shoal_project::{
-    error::unsupported, model::hazard::Kind, run::retry::retry, text::shell::quote_if_needed,
-};
+use shoal_project::{model::hazard::Kind, run::retry::retry, text::shell::quote_if_needed};
 use shoal_types::Allow;
 
 use self::setup::Setup;
@@ -165,9 +163,7 @@ impl FollowArgs {
 async fn status(project: &Project<'_>) -> Result<FollowStatus> {
     let (api, name) = (&project.session.api, &project.name);
     retry(&Terminal, async |_| {
-        api.follow_status(name)
-            .await
-            .map_err(unsupported("automatic updates"))
+        api.follow_status(name).await.map_err(CliError::from)
     })
     .await
 }
@@ -196,10 +192,7 @@ pub(super) async fn run(project: &Project<'_>, args: &FollowArgs) -> Result {
         setup => setup?,
     };
 
-    let keys = api
-        .follow_keys(name, &setup.request)
-        .await
-        .map_err(unsupported("automatic updates"))?;
+    let keys = api.follow_keys(name, &setup.request).await?;
     if keys.deploy_key != before.deploy_key || args.source.is_some() {
         show::keys(&keys)?;
     }

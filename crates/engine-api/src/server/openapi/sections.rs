@@ -212,10 +212,7 @@ fn deployments() -> Vec<Operation> {
             .accepts(json::<wire::HostPathCheck>())
             .returns(200, json::<wire::Map>()),
         Operation::new("GET /swarm/deployments", "listDeployments")
-            .doc(
-                "Returns a stack's activity, deployments and lease. The status is 501 while a \
-                 node is too old to store them.",
-            )
+            .doc("Returns a stack's activity, deployments and lease.")
             .required::<String>("stack", "The name of the stack.")
             .returns(200, json::<wire::Deployments>()),
         Operation::new("GET /swarm/deployments/history", "getDeploymentHistory")
@@ -248,7 +245,7 @@ fn deployments() -> Vec<Operation> {
             .accepts(json::<wire::LeaseRelease>())
             .returns(200, json::<wire::LeaseReleased>()),
         Operation::new("GET /swarm/variables", "listVariables")
-            .doc("Returns a stack's variables. The status is 501 while a node is too old for them.")
+            .doc("Returns a stack's variables.")
             .required::<String>(
                 "stack",
                 "The name of the stack, or a pattern such as `pr-*`.",

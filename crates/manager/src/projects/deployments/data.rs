@@ -136,7 +136,7 @@ pub fn entries(state: &State, stack: &str) -> Vec<Entry> {
 }
 
 /// Fails if `spec` would create an empty volume under a name that stands for existing data. Only
-/// `shoal deploy` resolves such names, from release 0.5.0 on.
+/// `shoal deploy` resolves such names.
 pub(crate) fn check_aliases(state: &State, spec: &ServiceSpec) -> Result<(), ControlError> {
     let entries = stack_of(&spec.labels)
         .map(|stack| entries(state, stack))
@@ -156,7 +156,7 @@ pub(crate) fn check_aliases(state: &State, spec: &ServiceSpec) -> Result<(), Con
             && copies(state, name).max() != Some(true)
         {
             let message = format!(
-                "volume {name} would start empty, because its data is in {0}. Use shoal deploy of release 0.5.0 or later, or give the volume name: {0}",
+                "volume {name} would start empty, because its data is in {0}. Use shoal deploy, or give the volume name: {0}",
                 entry.source
             );
             return Err(ControlError::invalid(

@@ -10,7 +10,7 @@ use shoal_compose::{Loaded, Sources};
 use shoal_types::object::{Fork, ForkPurpose};
 
 use crate::{
-    error::{Result, unsupported},
+    error::Result,
     model::{event::Channel, history::History, options::Options, stack::Stack},
     run::{context::Context, fork, ready, variables::read_for},
     text::printable,
@@ -96,7 +96,7 @@ async fn load(cx: &Context, sources: &Sources, name: &str, source: Option<&str>)
         Some(source) => cx.variables(source).await?,
         None => Vec::new(),
     };
-    stored.extend(read_for(cx, name, true).await?.unwrap_or_default());
+    stored.extend(read_for(cx, name, true).await?);
     stored.retain(|copied| !variables::yields(&copied.spec, &sources, &own));
     sources.stored = stored;
 
@@ -123,10 +123,7 @@ async fn plan(
         user: cx.caller.user(),
         ..ForkRequest::default()
     };
-    let copy = cx
-        .create_fork(name, &request, true)
-        .await
-        .map_err(unsupported("forks"))?;
+    let copy = cx.create_fork(name, &request, true).await?;
     Ok((request, copy))
 }
 
@@ -136,7 +133,7 @@ async fn store_variables(
     loaded: &Loaded,
     services: &[Service],
 ) -> Result {
-    let stored = read_for(cx, &loaded.name, true).await?.unwrap_or_default();
+    let stored = read_for(cx, &loaded.name, true).await?;
     let specs: Vec<_> = services.iter().map(|service| &service.spec).collect();
     let mut changes = variables::inherited(&specs, &stored, loaded);
     changes.retain(|new| !variables::yields(&new.spec, sources, loaded));

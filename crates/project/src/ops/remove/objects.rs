@@ -138,7 +138,7 @@ pub async fn run<'a>(
         }
     }
     for stack in named {
-        // Docker and older releases have no variables.
+        // Docker has no variables.
         let stored = cx.for_stack(stack).api.variables(stack).await;
         if stored.is_ok_and(|stored| !stored.is_empty()) {
             cx.note(format!(

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use shoal_api_types::wire::Map;
 
 use crate::{
-    error::{CliError, Result, unsupported},
+    error::{CliError, Result, },
     run::{context::Context, retry::retry, wait::Wait},
 };
 
@@ -22,8 +22,7 @@ pub async fn preview(cx: &Context, stack: &str) -> Result<Preview> {
     let plan = api
         .stack_removal(stack)
         .flag("plan", true)
-        .await
-        .map_err(unsupported("--volumes"))?;
+        .await?;
 
     let deleted = plan.removed.iter().map(|object| format!("delete {object}"));
     let kept = plan
@@ -59,7 +58,7 @@ pub async fn run(cx: &Context, stack: &str, accepted: &[String]) -> Result<bool>
             .iter()
             .fold(call, |call, id| call.query("accept", id))
             .await
-            .map_err(unsupported("--volumes"))
+            .map_err(CliError::from)
     })
     .await?;
 

@@ -17,7 +17,7 @@ use super::outside::Deployment;
 use crate::{
     error::{CliError, Result},
     model::{
-        existing::{Cluster, Existing},
+        existing::{ Existing},
         forecast::Forecast,
         step::{Plan, Step},
     },
@@ -25,7 +25,7 @@ use crate::{
         groups::{
             labels::{keep_ungrouped, resolve_links, set_nodes},
             members::{is_filled, key, specs, stays},
-            notes::{describe, notes_without_groups, proxy_note, refusal},
+            notes::{describe,  proxy_note, refusal},
         },
         proxies::{self, Reach},
     },
@@ -36,16 +36,8 @@ pub async fn plan(
     deployment: &mut Deployment<'_>,
     existing: &Existing,
     loaded: &mut Loaded,
-    cluster: Cluster,
     forecaster: Forecaster<'_>,
 ) -> Result<Forecast> {
-    if !cluster.supports_projects {
-        loaded
-            .report
-            .plan_notes
-            .extend(notes_without_groups(&deployment.desired));
-        return Ok(Forecast::default());
-    }
     resolve_links(&mut deployment.desired, &deployment.stack, loaded);
     loaded.report.check()?;
     locate_host_paths(deployment, existing, loaded, forecaster.prunes).await?;

@@ -61,11 +61,6 @@ pub(crate) async fn prepare(
         }
         Decision::Rehearse(settings) => settings,
     };
-    if !cluster.supports_changes {
-        return Err(CliError::message(
-            "rehearsals need release 0.5.0 on every node: upgrade them, or pass --no-rehearse",
-        ));
-    }
 
     // Each run of a step would otherwise look its image up again.
     for step in &mut plan.steps {
@@ -170,14 +165,6 @@ async fn attempt(
             .collect(),
         environment: settings.environment.clone(),
     };
-    // An older leader would ignore these fields.
-    if setup != Setup::default() && production.history.activity.is_none() {
-        return Err(Setback::inconclusive(
-            Phase::Copy,
-            "include, exclude and environment need release 0.6.0 on every node: upgrade them"
-                .to_owned(),
-        ));
-    }
 
     let request = ForkRequest {
         include: setup.include.clone(),
@@ -297,7 +284,7 @@ async fn record(
         details: Some(details),
         ..LeaseSpec::default()
     };
-    let lease = Lease::acquire(production.submitter.cx, production.history, spec);
+    let lease = Lease::acquire(production.submitter.cx, spec);
     lease.await?.release(body).await;
     Ok(())
 }

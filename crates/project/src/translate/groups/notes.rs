@@ -1,14 +1,6 @@
 //! Describes groups in plans and errors.
 
-use std::collections::BTreeMap;
-
 use shoal_api_types::{convert::options, wire::DeployedGroup};
-
-use super::members::{mounts, specs};
-use crate::{
-    model::desired::Desired,
-    translate::{defaults, proxies},
-};
 
 pub(crate) fn refusal(group: &DeployedGroup) -> String {
     let (services, problem) = (group.services.join(", "), &group.problem);
@@ -79,35 +71,4 @@ pub(crate) fn proxy_note(proxy: &str, unseen: &[String]) -> String {
     } else {
         format!("{start}, so it may not see {}", unseen.join(", "))
     }
-}
-
-/// Describes how the project differs in a cluster that cannot form groups yet.
-pub(crate) fn notes_without_groups(desired: &Desired) -> Vec<String> {
-    let mut tasks: BTreeMap<&str, u64> = BTreeMap::new();
-    let mut affected = proxies::find(desired);
-    for spec in specs(desired).filter(|spec| !proxies::is_global(spec)) {
-        let volumes =
-            mounts(spec).filter(|mount| mount.kind == "volume" && !mount.source.is_empty());
-        for mount in volumes.filter(|mount| !mount.source.contains("{{")) {
-            let count = tasks.entry(&mount.source).or_default();
-            *count = count.saturating_add(spec.mode.replicas().unwrap_or(1));
-        }
-        let paths = defaults::writable(spec).filter(|mount| mount.kind == "bind");
-        affected.extend(paths.map(|mount| mount.source.clone()));
-    }
-    affected.extend(
-        tasks
-            .into_iter()
-            .filter(|(_, n)| *n > 1)
-            .map(|(name, _)| name.to_owned()),
-    );
-    affected.sort();
-    affected.dedup();
-
-    let note = |name| {
-        format!(
-            "WARNING: until all nodes run Shoal 0.4.0, tasks that need {name} may run on different nodes and not share it"
-        )
-    };
-    affected.into_iter().map(note).collect()
 }

@@ -3,7 +3,7 @@ use shoal_api_types::{convert::options, wire::DeployedGroup};
 
 use super::{
     labels::{keep_ungrouped, set_nodes},
-    notes::{describe, notes_without_groups},
+    notes::describe,
 };
 use crate::{
     model::{
@@ -63,15 +63,6 @@ fn the_node_label_changes_only_if_the_group_moves() {
             expected
         );
     }
-}
-
-#[test]
-fn a_cluster_with_an_older_node_gets_a_warning_for_shared_volumes() {
-    let notes = notes_without_groups(&project());
-    assert!(
-        matches!(&notes[..], [note] if note.contains("s_data")),
-        "{notes:?}"
-    );
 }
 
 #[test]

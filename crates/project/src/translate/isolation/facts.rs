@@ -13,8 +13,6 @@ use shoal_compose::{Port, syntax::without_brackets};
 
 #[derive(Debug, Default)]
 pub struct Facts {
-    /// Every node acts on the `shoal.container.*` labels.
-    pub supports_options: bool,
     /// The specs of the stack's existing services, by name.
     pub deployed: BTreeMap<String, ServiceSpec>,
     /// The addresses by which the cluster knows its nodes.
@@ -28,14 +26,6 @@ pub struct Facts {
 }
 
 impl Facts {
-    /// The facts for checking the files when no cluster answers.
-    pub fn assumed() -> Self {
-        Self {
-            supports_options: true,
-            ..Self::default()
-        }
-    }
-
     /// Returns whether the existing service `name` has always been deployed with `key` ignored.
     pub(crate) fn runs_without(&self, name: &str, key: &str) -> bool {
         self.deployed.get(name).is_some_and(|spec| {

@@ -2,7 +2,7 @@
 
 use super::{
     gpu_requests::{KEY, are_requested, take},
-    translator::{OLD_NODE, Translator},
+    translator::Translator,
 };
 
 impl Translator<'_> {
@@ -23,11 +23,6 @@ impl Translator<'_> {
         } else {
             vec!["services", self.name, KEY]
         };
-        if !self.facts.supports_options {
-            self.report
-                .warning_at(&path, &format!("has no effect {OLD_NODE}"));
-            return;
-        }
 
         // Without CDI, a default runtime may provide the GPUs, as with earlier releases.
         let lacks_cdi = self.facts.cdi_devices.as_ref().is_some_and(Vec::is_empty);

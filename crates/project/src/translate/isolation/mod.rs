@@ -42,9 +42,7 @@ pub fn apply(loaded: &mut Loaded, facts: &Facts) {
         translator.profiles(&loaded.directory);
     }
 
-    if facts.supports_options {
-        network_mode::keep_together(&mut project.services.0, &stack);
-    }
+    network_mode::keep_together(&mut project.services.0, &stack);
 }
 
 /// Returns whether a port of `service` names a host address that limits who can reach it.

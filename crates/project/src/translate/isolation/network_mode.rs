@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use shoal_api_types::convert::options;
 use shoal_compose::{Network, Service, is_user_defined};
 
-use super::translator::{OLD_NODE, Translator, stop_first};
+use super::translator::{Translator, stop_first};
 use crate::{model::stack::Stack, translate::convert::objects::networks_of};
 
 const KEY: &str = "network_mode";
@@ -75,7 +75,7 @@ impl Translator<'_> {
                 .networks
                 .iter()
                 .any(|network| network.aliases.contains(&alias)),
-            None => self.facts.supports_options,
+            None => true,
         };
         if !is_wanted
             || !self.service.container_name.0.is_empty()
@@ -106,18 +106,9 @@ impl Translator<'_> {
         }
         match mode.as_str() {
             "" | "default" => {}
-            "none" if self.facts.supports_options => {
+            "none" => {
                 self.discard_ports(&mode);
                 self.set(KEY, KEY, mode);
-            }
-            "none" => {
-                let key = format!("{}-none", self.name);
-                networks.entry(key.clone()).or_default().internal = true;
-                self.service.networks.0 = [(key, None)].into();
-                self.discard_ports(&mode);
-                self.note(format_args!(
-                    "has an internal network of its own instead of none {OLD_NODE}"
-                ));
             }
             _ if mode.starts_with("container:") => {
                 self.lose_isolation(
@@ -126,9 +117,6 @@ impl Translator<'_> {
                         "names {mode}, which is not a service of this deployment: use service:NAME"
                     ),
                 );
-            }
-            _ if !self.facts.supports_options => {
-                self.warn(KEY, &format!("has no effect {OLD_NODE}"));
             }
             "host" => {
                 self.discard_ports(&mode);

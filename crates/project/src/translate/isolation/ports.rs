@@ -8,10 +8,7 @@ use std::{
 use shoal_compose::{Network, Port};
 use shoal_types::spec::{PortAddress, Protocol};
 
-use super::{
-    facts::address,
-    translator::{OLD_NODE, Translator},
-};
+use super::{facts::address, translator::Translator};
 use crate::translate::convert::objects::networks_of;
 
 const KEY: &str = "ports";
@@ -81,7 +78,6 @@ impl Translator<'_> {
 
     fn can_publish(&mut self, port: &Port, addr: Option<IpAddr>, is_internal: bool) -> bool {
         let is_loopback = addr.is_some_and(|addr| addr.is_loopback());
-        let is_private = addr.is_some_and(|addr| !addr.is_unspecified());
         let name = self.stack.scope(self.name);
         let is_deployed = self.facts.deployed.get(&name).is_some_and(|old| {
             old.ports()
@@ -99,9 +95,6 @@ impl Translator<'_> {
             }
             // The ingress network would also give the service a route to the outside.
             _ if is_internal => "as in Compose, because all its networks are internal".to_owned(),
-            _ if !self.facts.supports_options && (is_loopback || (is_private && !is_deployed)) => {
-                OLD_NODE.to_owned()
-            }
             Some(why) if is_loopback => format!("on the loopback address: {why}"),
             _ => return true,
         };
@@ -120,7 +113,7 @@ impl Translator<'_> {
         let has_all =
             addresses.contains(&None) || any.iter().all(|addr| addresses.contains(&Some(*addr)));
 
-        if addresses.iter().all(is_public) && (has_all || !self.facts.supports_options) {
+        if addresses.iter().all(is_public) && has_all {
             return Vec::new();
         }
         if has_all {

@@ -4,7 +4,7 @@ use shoal_api_types::wire::ServiceSpec;
 use shoal_compose as compose;
 use shoal_types::spec::ContainerOptions;
 
-use super::{translator::OLD_NODE, *};
+use super::*;
 use crate::model::{desired::Desired, pre_start};
 
 /// Returns the spec of service `a`, which has `keys`, with all warnings and plan lines.
@@ -101,7 +101,7 @@ fn keys_become_networks_ports_and_options() {
             "s_default apparmor=strict runtime=runsc",
         ),
     ] {
-        let (spec, _) = translate(keys, &Facts::assumed()).expect(keys);
+        let (spec, _) = translate(keys, &Facts::default()).expect(keys);
         assert_eq!(summary(&spec), expected, "{keys}");
     }
 }
@@ -132,7 +132,7 @@ fn invalid_values_and_lost_isolation_are_errors() {
         ("security_opt: [no-new-privilege]", "cannot apply"),
         ("volumes_from: [a]", "forms a cycle"),
     ] {
-        let error = translate(keys, &Facts::assumed()).expect_err(keys);
+        let error = translate(keys, &Facts::default()).expect_err(keys);
         assert!(error.contains(expected), "{keys}: {error}");
     }
 }
@@ -156,32 +156,8 @@ fn differences_from_compose_are_printed() {
         ("links: [missing]", "links has no effect"),
         ("storage_opt: {size: 1g}", "storage_opt has no effect"),
     ] {
-        let (_, printed) = translate(keys, &Facts::assumed()).expect(keys);
+        let (_, printed) = translate(keys, &Facts::default()).expect(keys);
         assert!(printed.contains(expected), "{keys}: {printed}");
-    }
-}
-
-#[test]
-fn with_an_older_node_only_a_deployed_service_may_lack_its_isolation() {
-    let deployed = Facts {
-        deployed: [("s_a".to_owned(), ServiceSpec::default())].into(),
-        ..Facts::default()
-    };
-    for (keys, expected, isolates) in [
-        ("network_mode: none", "s_a-none", false),
-        ("network_mode: 'service:vpn'", "s_default", true),
-        ("ports: ['10.9.9.9:1:2']", "s_default", false),
-        ("ports: ['127.0.0.1:1:2']", "s_default", false),
-        ("privileged: true, network_mode: host", "s_default", false),
-    ] {
-        let (spec, printed) = translate(keys, &deployed).expect(keys);
-        assert_eq!(summary(&spec), expected);
-        assert!(printed.contains(OLD_NODE), "{keys}: {printed}");
-        assert_eq!(
-            translate(keys, &Facts::default()).is_err(),
-            isolates,
-            "{keys}"
-        );
     }
 }
 
@@ -193,7 +169,7 @@ fn a_service_that_is_isolated_never_falls_back_to_an_open_network() {
         spec.labels.extend(is_current.then_some(label));
         let facts = Facts {
             deployed: [("s_a".to_owned(), spec)].into(),
-            ..Facts::assumed()
+            ..Facts::default()
         };
         translate(keys, &facts)
     };
@@ -207,7 +183,7 @@ fn a_service_that_is_isolated_never_falls_back_to_an_open_network() {
 
 #[test]
 fn volumes_from_shares_named_and_anonymous_volumes() {
-    let (mut spec, _) = translate("volumes_from: ['vpn:ro']", &Facts::assumed()).unwrap();
+    let (mut spec, _) = translate("volumes_from: ['vpn:ro']", &Facts::default()).unwrap();
 
     let mounts = &spec.container_mut().mounts;
     assert!(mounts[0].source.starts_with("s_vpn-") && mounts[0].read_only);
@@ -217,7 +193,7 @@ fn volumes_from_shares_named_and_anonymous_volumes() {
 #[test]
 fn a_seccomp_profile_is_read_from_the_project() {
     let (mut spec, _) =
-        translate("security_opt: [seccomp=seccomp.json]", &Facts::assumed()).unwrap();
+        translate("security_opt: [seccomp=seccomp.json]", &Facts::default()).unwrap();
 
     let privileges = spec.container_mut().privileges.take().unwrap();
     assert_eq!(privileges.seccomp.unwrap().mode, "custom");
@@ -225,7 +201,7 @@ fn a_seccomp_profile_is_read_from_the_project() {
 
 #[test]
 fn a_pre_start_step_has_the_isolation_of_its_service() {
-    let (spec, _) = translate("network_mode: none", &Facts::assumed()).unwrap();
+    let (spec, _) = translate("network_mode: none", &Facts::default()).unwrap();
 
     let job = pre_start::Step::default().job(&spec, 0);
     assert_eq!(summary(&job), "network_mode=none");
@@ -235,7 +211,7 @@ fn with_two_gpus() -> Facts {
     let names = ["0", "1", "all"].map(|id| format!("nvidia.com/gpu={id}"));
     Facts {
         cdi_devices: Some(names.into()),
-        ..Facts::assumed()
+        ..Facts::default()
     }
 }
 
@@ -276,7 +252,7 @@ fn gpu_requests_become_cdi_devices() {
 fn a_gpu_request_is_a_warning_if_no_node_has_a_cdi_file() {
     let facts = Facts {
         cdi_devices: Some(Vec::new()),
-        ..Facts::assumed()
+        ..Facts::default()
     };
 
     let (_, printed) = translate("gpus: all", &facts).unwrap();

@@ -11,8 +11,6 @@ use super::{
 };
 use crate::model::stack::Stack;
 
-pub(crate) const OLD_NODE: &str = "until all nodes run release 0.4.0 or later";
-
 /// Translates one service.
 pub(crate) struct Translator<'a> {
     pub name: &'a str,
@@ -39,16 +37,14 @@ impl Translator<'_> {
     }
 
     pub(crate) fn mark_unapplied(&mut self, key: &str) {
-        if self.facts.supports_options {
-            let keys = self
-                .service
-                .deploy
-                .labels
-                .entry(UNAPPLIED.to_owned())
-                .or_default();
-            keys.extend((!keys.is_empty()).then_some(','));
-            keys.push_str(key);
-        }
+        let keys = self
+            .service
+            .deploy
+            .labels
+            .entry(UNAPPLIED.to_owned())
+            .or_default();
+        keys.extend((!keys.is_empty()).then_some(','));
+        keys.push_str(key);
     }
 
     pub(crate) fn omit_denied(&mut self) {
@@ -79,18 +75,6 @@ impl Translator<'_> {
     /// it was set.
     pub(crate) fn set(&mut self, key: &str, option: &str, text: String) -> bool {
         if text.is_empty() {
-            return false;
-        }
-        if !self.facts.supports_options {
-            match option {
-                "port_addresses" => {
-                    self.lose_isolation(key, &format!("would open on all addresses {OLD_NODE}"));
-                }
-                "network_mode" | "apparmor" | "runtime" => {
-                    self.lose_isolation(key, &format!("cannot be applied {OLD_NODE}"));
-                }
-                _ => self.warn(key, &format!("has no effect {OLD_NODE}")),
-            }
             return false;
         }
         if let Err(error) = ContainerOptions::default().set(option, &text) {

@@ -23,7 +23,6 @@ pub(crate) enum Kind {
         subpath: String,
     },
     Bind(NodePath),
-    Ambiguous,
 }
 
 /// Returns the kind of each source. A directory must precede the sources inside it.
@@ -111,7 +110,7 @@ fn kind(
         .iter()
         .filter(|other| Path::new(&other.absolute).starts_with(&source.absolute));
     let uses: Vec<_> = inside.flat_map(|other| &other.uses).collect();
-    let can_share = earlier.supports_updates && !uses.iter().any(|used| used.is_placed);
+    let can_share = !uses.iter().any(|used| used.is_placed);
     let is_common = matches!(source.local, Local::Directory(_))
         && source
             .uses
@@ -126,7 +125,6 @@ fn kind(
         Some(Guess::Data) => new_volume(),
         Some(Guess::Files) if can_share && is_common && !has_other_parts => new_volume(),
         None if can_share => new_volume(),
-        None if !earlier.supports_updates => Kind::Ambiguous,
         Some(Guess::Files) | None => Kind::Shipped,
     }
 }

@@ -24,8 +24,6 @@ pub struct Earlier {
     pub local_node: Option<String>,
     /// The sources of the services' bind mounts that this node no longer has.
     pub vanished: BTreeSet<String>,
-    /// Every node can update files that a service writes to.
-    pub supports_updates: bool,
     /// The project's directory is the cluster's temporary checkout.
     pub is_checkout: bool,
     /// See [`shoal_compose::Report::unchanged_binds`].

@@ -29,7 +29,7 @@ use self::{
     earlier::Earlier,
     source::{NodePath, Setting, Source},
 };
-use super::{adapt, migrated};
+use super::migrated;
 use crate::model::{desired::Desired, stack::Stack};
 
 pub use self::{
@@ -45,20 +45,11 @@ const MAX_BYTES: u64 = 2_000_000_000;
 pub struct Uploads(pub(crate) Vec<(String, Content)>);
 
 /// Rewrites the project's mounts. Errors and plan lines go to its report.
-pub fn apply(
-    loaded: &mut Loaded,
-    stack: &Stack<'_>,
-    earlier: &Earlier,
-    supports_projects: bool,
-) -> Uploads {
+pub fn apply(loaded: &mut Loaded, stack: &Stack<'_>, earlier: &Earlier) -> Uploads {
     identity::keep_home(loaded, earlier);
     identity::keep_devices(loaded, stack, earlier);
 
     if !has_binds(loaded) {
-        return Uploads::default();
-    }
-    if !supports_projects {
-        adapt::mounts(loaded, earlier.local_node.as_deref());
         return Uploads::default();
     }
     convert(loaded, stack, earlier)
@@ -157,7 +148,7 @@ fn convert(loaded: &mut Loaded, stack: &Stack<'_>, earlier: &Earlier) -> Uploads
         if let Kind::Data { volume, root, .. } = kind
             && *root == source.id
         {
-            let awaits_content = earlier.supports_updates && !exists && !source.local.has_content();
+            let awaits_content = !exists && !source.local.has_content();
             let value = rule
                 .map(Update::as_str)
                 .or_else(|| awaits_content.then_some(updates::LATER));
@@ -182,14 +173,6 @@ fn convert(loaded: &mut Loaded, stack: &Stack<'_>, earlier: &Earlier) -> Uploads
         loaded.report.plan_notes.push(line.to_owned());
     }
 
-    let loses_writes = |(source, kind): (&Source, &Kind)| {
-        *kind == Kind::Shipped && source.setting.is_none() && source.is_writable()
-    };
-    if !earlier.supports_updates && sources.iter().zip(&kinds).any(loses_writes) {
-        loaded.report.plan_notes.push(format!(
-            "If a service writes to a shipped path, upgrade all nodes, or set the top-level key {KEY}: {{PATH: data}} to keep its changes, or {{PATH: scratch}} to discard them"
-        ));
-    }
     uploads
 }
 
@@ -208,12 +191,6 @@ fn read(
 
     let set = |value: &str| format!("set the top-level key {KEY}: {{{}: {value}}}", source.path);
     match kind {
-        Kind::Ambiguous => {
-            return Err(format!(
-                "is mounted writable, and could be shipped files or data. To send it with each deployment, add :ro or {}. To copy it into a volume once, use the value data instead",
-                set("files")
-            ));
-        }
         Kind::Bind(_) => return Ok(Content::default()),
         Kind::Data { volume, root, .. }
             if *root != source.id || (options.is_sent_once && earlier.has_volume(volume)) =>
@@ -235,7 +212,7 @@ fn read(
     Content::read(Path::new(&source.absolute), options).map_err(|error| {
         let can_raise = matches!(error, ReadError::TooLarge(DEFAULT_MAX_BYTES));
         let fix = match (can_raise, options.is_data) {
-            (true, false) if earlier.supports_updates && source.is_writable() => {
+            (true, false) if source.is_writable() => {
                 format!("To ship up to 2GB, {}", set("keep"))
             }
             (true, false) => format!("To ship up to 2GB, {}", set("files")),
@@ -302,7 +279,7 @@ fn plan_line(
             };
             format!("Store the data of {path} in volume {volume}, {state}{unless}")
         }
-        Kind::Shipped | Kind::Ambiguous => {
+        Kind::Shipped => {
             let access = match source.setting {
                 _ if rule.is_some() => {
                     "each replica keeps its own writes, as in an anonymous volume".to_owned()
@@ -344,7 +321,7 @@ fn warning(source: &Source, kind: &Kind, earlier: &Earlier) -> Option<String> {
         _ => return None,
     };
     let fix = match kind {
-        Kind::Data { .. } if earlier.supports_updates => format!(
+        Kind::Data { .. } => format!(
             "{KEY}: {{{path}: data}} to confirm that, or the value replace to overwrite the service's text files"
         ),
         _ => format!("{KEY} to confirm or change that"),

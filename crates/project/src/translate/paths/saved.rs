@@ -29,7 +29,7 @@ pub(crate) fn label(loaded: &mut Loaded, source: &Source, kind: &Kind, earlier: 
             .guess()
             .map_or(source.is_local_state, |guess| guess == Guess::Data);
     let is_visible = earlier.local_node.is_some() && node.path == source.absolute;
-    if !earlier.supports_updates || !(was_data || (is_data && is_visible)) {
+    if !(was_data || (is_data && is_visible)) {
         return;
     }
 

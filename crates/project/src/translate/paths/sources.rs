@@ -84,14 +84,6 @@ pub(crate) fn collect(
                 continue;
             }
         };
-        if matches!(setting, Setting::Shared | Setting::Keep | Setting::Replace)
-            && !earlier.supports_updates
-        {
-            report.problem(
-                &[KEY, path],
-                "needs a release after 0.4.0 on every node; upgrade the nodes",
-            );
-        }
 
         let absolute = path_clean::clean(loaded.directory.join(path));
         let found = sources

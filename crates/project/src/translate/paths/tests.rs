@@ -30,13 +30,9 @@ impl Deployed {
         lines.collect()
     }
 
-    /// Deploys the next version, to nodes that can update written files.
+    /// Deploys the next version.
     fn then(&self, text: &str, files: &[(&str, u64)]) -> Self {
-        let earlier = Earlier {
-            supports_updates: true,
-            ..self.as_earlier()
-        };
-        deploy(text, files, &earlier).unwrap()
+        deploy(text, files, &self.as_earlier()).unwrap()
     }
 
     fn task(&self) -> &shoal_api_types::wire::TaskSpec {
@@ -99,11 +95,10 @@ fn the_plan_names_the_kind_and_size_of_each_path() {
     let text = mounting("./conf:/etc/x, ./data:/data, ./logs:/logs");
     let plan = first(&text, &[("conf/a", 1500), ("conf/b", 0), ("data/c", 7)]).plan;
     for part in [
-        "Ship ./conf with the deployment (2 files, 1.5kB): read-only, unlike in Compose",
-        "volume s_data-c2bbd0a0, which is filled once from this machine (1 file, 7B)",
+        "Ship ./conf with the deployment (2 files, 1.5kB): each replica keeps its own writes",
+        "volume s_data-c2bbd0a0, which gets this machine's changed files (1 file, 7B)",
         "which starts empty",
         "becomes the owner",
-        "x-shoal-mounts: {PATH: data}",
     ] {
         assert!(plan.contains(part), "{plan}");
     }
@@ -129,8 +124,9 @@ fn nested_paths_and_readers_share_the_volume() {
 }
 
 #[test]
-fn local_changes_do_not_affect_deployed_data() {
-    let text = mounting("./conf:/etc/x, ./data:/data, ./app.db:/app.db");
+fn local_changes_do_not_affect_paths_that_are_set_to_data() {
+    let text = mounting("./conf:/etc/x, ./data:/data, ./app.db:/app.db")
+        + "x-shoal-mounts: {./conf: data, ./data: data}";
     let deployed = first(&text, &[("conf/.gitkeep", 0), ("data/a", 1), ("app.db", 1)]);
     for files in [&[][..], &[("conf/x.conf", 1), ("data/a", MAX_BYTES + 1)]] {
         let later = deploy(&text, files, &deployed.as_earlier()).unwrap();
@@ -140,7 +136,7 @@ fn local_changes_do_not_affect_deployed_data() {
 
 #[test]
 fn shipped_files_change_the_spec_only_if_their_content_changes() {
-    let text = mounting("./conf:/etc/x");
+    let text = mounting("./conf:/etc/x:ro");
     let deployed = first(&text, &[("conf/a", 1)]);
     let again = |files| deploy(&text, files, &deployed.as_earlier()).unwrap();
     assert_eq!(
@@ -152,13 +148,12 @@ fn shipped_files_change_the_spec_only_if_their_content_changes() {
 }
 
 #[test]
-fn ambiguous_and_oversized_paths_name_the_key_to_set() {
+fn oversized_paths_name_the_key_to_set() {
     for (name, size, fix) in [
-        ("things", 1, "x-shoal-mounts: {./things: files}"),
         (
             "conf",
             DEFAULT_MAX_BYTES + 1,
-            "x-shoal-mounts: {./conf: files}",
+            "x-shoal-mounts: {./conf: keep}",
         ),
         (
             "data",
@@ -306,8 +301,15 @@ fn a_local_database_is_not_sent_to_a_deployed_volume() {
 
 #[test]
 fn an_upgrade_changes_no_mount_until_the_service_changes() {
-    let text = mounting("./data:/data, ./conf:/etc/db");
-    let old = first(&text, &[("data/a", 1), ("conf/a", 1)]);
+    let text = mounting("./conf:/etc/db");
+    let mut old = first(&text, &[("conf/a", 1)]);
+    // Release 0.4.0 mounted shipped files read-only, and without a rule for updates.
+    let mount = &mut old.specs[0].container_mut().mounts[0];
+    mount.read_only = true;
+    let labels = &mut mount.volume_options.as_mut().unwrap().labels;
+    labels
+        .remove(shoal_types::project_files::UPDATE_LABEL)
+        .unwrap();
     let mut existing = existing::Existing::default();
     existing.services.push(shoal_api_types::wire::Service {
         spec: old.specs[0].clone(),
@@ -315,10 +317,7 @@ fn an_upgrade_changes_no_mount_until_the_service_changes() {
     });
 
     for (size, is_same) in [(1, true), (2, false)] {
-        let spec = old
-            .then(&text, &[("data/a", 1), ("conf/a", size)])
-            .specs
-            .remove(0);
+        let spec = old.then(&text, &[("conf/a", size)]).specs.remove(0);
         let mut desired = Desired::default();
         desired.services.push(desired::DesiredService {
             spec,

@@ -22,7 +22,6 @@ pub(crate) const LATER: &str = "later";
 /// Returns the rule for the source's local content, or `None` if that updates nothing.
 pub(crate) fn rule(source: &Source, kind: &Kind, earlier: &Earlier) -> Option<Update> {
     let chosen = match source.setting {
-        _ if !earlier.supports_updates => return None,
         Some(Setting::Keep) => Some(Update::Keep),
         Some(Setting::Replace) => Some(Update::Replace),
         Some(Setting::Shared) => Some(Update::Stop),

@@ -55,7 +55,6 @@ mod routing;
 mod schedule;
 #[cfg(test)]
 mod testing;
-pub mod time_zone;
 mod traffic;
 mod transfer;
 mod usage;

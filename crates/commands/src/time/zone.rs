@@ -1,6 +1,6 @@
 //! Finds time zones.
 
-use std::{env, fs, path::PathBuf};
+use std::{env, fs};
 
 use jiff::tz::TimeZone;
 
@@ -23,24 +23,14 @@ pub(crate) fn display_zone() -> TimeZone {
     local().unwrap_or(TimeZone::UTC)
 }
 
-/// Returns a zone such as `Europe/Berlin`. Only the Windows client includes a database.
+/// Returns a zone such as `Europe/Berlin`.
 pub(super) fn named(name: &str) -> Result<TimeZone, String> {
     if is_utc(name) {
         return Ok(TimeZone::UTC);
     }
 
-    let installed = || {
-        let database =
-            PathBuf::from(env::var_os("TZDIR").unwrap_or_else(|| "/usr/share/zoneinfo".into()));
-        let is_inside = !name.starts_with('/') && !name.contains('.');
-        TimeZone::tzif(
-            name,
-            &fs::read(is_inside.then(|| database.join(name))?).ok()?,
-        )
-        .ok()
-    };
-    TimeZone::get(name).ok().or_else(installed).ok_or_else(|| {
-        format!("unknown time zone {name:?}: use a name such as Europe/Berlin, which needs the package tzdata, or an offset such as +01:00")
+    TimeZone::get(name).map_err(|_| {
+        format!("unknown time zone {name:?}: use a name such as Europe/Berlin, or an offset such as +01:00")
     })
 }
 

@@ -1,8 +1,8 @@
 //! The leader's loop that publishes and logs the problems. It holds no policy, and may be dropped at any await.
 
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
-use shoal_raft_store::{Commit, Commits, RecvError, State, Store};
+use shoal_raft_store::{Commit, Commits, RecvError, Store};
 use shoal_transport::{clock, cluster::OutdatedPeers};
 use shoal_types::{Timestamp, Version};
 use tokio::time::{sleep, timeout};
@@ -10,10 +10,10 @@ use tokio_util::sync::CancellationToken;
 
 use super::{
     problem::{Problem, Problems},
-    time::{TimeFacts, zone_of},
+    time::TimeFacts,
     tracker::Tracker,
 };
-use crate::{hub::Hub, time_zone};
+use crate::hub::Hub;
 
 /// The delay before a pass, which reads all tasks. Commits that arrive meanwhile share the pass.
 const COMMIT_DELAY: Duration = Duration::from_millis(250);
@@ -69,7 +69,7 @@ async fn lead(store: &Store, hub: &Hub, outdated: &OutdatedPeers) {
             usage.mark_unchanged();
             let state = store.state();
             let now = hub.time.now(hub.clock, store);
-            tracker.time = time_facts(&state, now, outdated, store.recent_elections());
+            tracker.time = time_facts(now, outdated, store.recent_elections());
             let (problems, wake_at) = tracker.update(&state, &hub.recent_usage(), now);
             publish(hub, problems);
             hub.problems_version.send_replace(state.version());
@@ -97,22 +97,11 @@ async fn lead(store: &Store, hub: &Hub, outdated: &OutdatedPeers) {
     }
 }
 
-fn time_facts(
-    state: &State,
-    now: Timestamp,
-    outdated: &OutdatedPeers,
-    elections: usize,
-) -> TimeFacts {
+fn time_facts(now: Timestamp, outdated: &OutdatedPeers, elections: usize) -> TimeFacts {
     let ahead = now.since(clock::now());
-    let used = state.services().filter_map(|service| zone_of(service));
-    let names: BTreeSet<&String> = used.map(|(name, _)| name).collect();
-    let zones = names
-        .into_iter()
-        .filter_map(|name| Some((name.clone(), time_zone::find(name)?)));
     TimeFacts {
         ahead,
         elections,
-        zones: zones.collect(),
         outdated: outdated.list(),
     }
 }

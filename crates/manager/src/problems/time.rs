@@ -7,7 +7,7 @@ use shoal_transport::identity::Validity;
 use shoal_types::{
     NodeId,
     object::{NodeState, Service},
-    spec::Zone,
+    spec::{Schedule, Zone},
 };
 
 use super::{
@@ -28,8 +28,6 @@ pub(super) struct TimeFacts {
     pub(super) ahead: Duration,
     /// The recent elections that followed the silence of a leader.
     pub(super) elections: usize,
-    /// The current rules of the zones that jobs use, by name.
-    pub(super) zones: BTreeMap<String, Zone>,
     /// The nodes whose certificates the leader refuses because of their dates.
     pub(super) outdated: BTreeMap<NodeId, Validity>,
 }
@@ -87,15 +85,9 @@ pub(super) fn check(findings: &mut Findings<'_>, facts: &TimeFacts) {
     }
 
     for service in state.services() {
-        if let Some((name, stored)) = zone_of(service)
-            && facts
-                .zones
-                .get(name)
-                .is_some_and(|current| current != stored)
-        {
+        if let Some(name) = outdated_zone(service, findings.now) {
             let message = format!(
-                "uses another rule for {name} than the leader's tzdata. Update tzdata on all managers, \
-                 and update the job when the new rule takes effect"
+                "has a stored rule for {name} that gives its next run the wrong time. Update the job, so that it follows the time zone itself"
             );
             let command = format!(
                 "shoal service update --detach --schedule-zone {} {}",
@@ -107,11 +99,16 @@ pub(super) fn check(findings: &mut Findings<'_>, facts: &TimeFacts) {
     }
 }
 
-/// Returns the name and the stored rule of a job's time zone, unless that is UTC.
-pub(super) fn zone_of(service: &Service) -> Option<(&String, &Zone)> {
-    let zone = &service.spec.extensions.schedule.as_ref()?.zone;
+/// Returns the zone of a job that an earlier release has stored with one rule of that zone, if the
+/// rule no longer holds.
+fn outdated_zone(service: &Service, now: shoal_types::Timestamp) -> Option<&String> {
+    let stored = service.spec.extensions.schedule.as_ref()?;
     let name = service.spec.labels.get(ZONE_LABEL)?;
-    (*zone != Zone::default()).then_some((name, zone))
+    let current = Schedule {
+        zone: Zone::named(name)?,
+        ..stored.clone()
+    };
+    (current.next_after(now) != stored.next_after(now)).then_some(name)
 }
 
 /// Returns the name of a manager that would move the cluster's time ahead as the next leader.

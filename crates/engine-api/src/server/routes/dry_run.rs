@@ -45,7 +45,7 @@ pub(super) async fn check(
 ) -> ApiResult<Json<wire::DeploymentVerdict>> {
     let state = backend.manager()?.basis().await?;
     if !query.text("timezone").is_empty() {
-        super::updates::time_zone(query.text("timezone"))?;
+        super::updates::time_zone(&state, query.text("timezone"))?;
     }
 
     let mut run = DryRun::new(&state);

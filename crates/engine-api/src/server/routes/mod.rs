@@ -49,6 +49,7 @@ mod system;
 pub(super) mod table;
 mod tasks;
 mod team;
+mod time_zone;
 mod tokens;
 mod traffic;
 pub(crate) mod updates;

@@ -50,7 +50,7 @@ impl convert::Resolve for Resolve<'_> {
     }
 
     fn time_zone(&self, name: &str) -> Option<Zone> {
-        shoal_manager::time_zone::find(name)
+        super::time_zone::find(self.0, name)
     }
 }
 
@@ -204,7 +204,6 @@ pub(crate) async fn inspect(
 pub(crate) async fn create(
     backend: Backend,
     caller: Caller,
-    query: Query,
     headers: HeaderMap,
     Json(mut spec): Json<wire::ServiceSpec>,
 ) -> ApiResult<Response> {

@@ -19,13 +19,13 @@ fn reset(world: &mut World) {
     world.apply(Change::ResetClock(world.now));
 }
 
-fn schedule(world: &mut World) {
+fn schedule(world: &mut World, rule: &str) {
     world.update(|spec| {
         spec.labels
-            .insert("shoal.schedule.zone".to_owned(), "Asia/Almaty".to_owned());
+            .insert("shoal.schedule.zone".to_owned(), "Asia/Tokyo".to_owned());
         spec.extensions.schedule = Some(Schedule {
-            zone: Zone::from_rule("<+06>-6").unwrap(),
-            ..Schedule::new("@hourly".parse().unwrap())
+            zone: Zone::from_rule(rule).unwrap(),
+            ..Schedule::new("@daily".parse().unwrap())
         });
     });
 }
@@ -82,7 +82,7 @@ fn a_manager_whose_clock_is_ahead_prevents_a_reset() {
 fn a_reset_moves_schedules_back_and_keeps_earlier_times_and_versions() {
     let mut world = World::new(0, |_| {});
     world.wait(OFFSET.as_secs() + 60);
-    schedule(&mut world);
+    schedule(&mut world, "JST-9");
     let before = world.service().clone();
 
     reset(&mut world);
@@ -113,15 +113,13 @@ fn resets_keep_the_order_of_tasks_and_the_names_of_anonymous_volumes() {
 }
 
 #[test]
-fn a_changed_time_zone_rule_is_listed() {
-    let mut world = World::new(0, |_| {});
-    schedule(&mut world);
+fn a_stored_rule_is_listed_once_it_differs_from_its_time_zone() {
     for (rule, expected) in [
-        ("<+06>-6", vec![]),
+        ("JST-9", vec![]),
         ("<+05>-5", vec!["time_zone_changed/web"]),
     ] {
-        let zone = Zone::from_rule(rule).unwrap();
-        world.tracker.time.zones = [("Asia/Almaty".to_owned(), zone)].into();
+        let mut world = World::new(0, |_| {});
+        schedule(&mut world, rule);
         assert_eq!(world.keys(), expected);
     }
 }

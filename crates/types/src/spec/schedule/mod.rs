@@ -7,10 +7,14 @@ mod tests;
 use std::{str::FromStr, time::Duration};
 
 use jiff::tz::TimeZone;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, Serializer};
 
 pub use self::cron::{Cron, ScheduleError};
-use crate::{Timestamp, units};
+use crate::{
+    Timestamp,
+    format::{self, FeatureLevel},
+    units,
+};
 
 /// When a job runs, and how late, overlapping and long runs are handled.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -40,8 +44,11 @@ pub enum Overlap {
     Replace,
 }
 
-/// A time zone, stored as its POSIX rule so that all managers compute the same times. The default is UTC.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+/// A time zone: a name such as `Europe/Berlin`, or a POSIX rule. The default is UTC.
+///
+/// A name is looked up each time that it is used, so a job follows every change of the zone's
+/// offset. Only the leader does that, and `apply` merely compares zones.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 pub struct Zone(String);
 
 impl Zone {
@@ -50,11 +57,26 @@ impl Zone {
         TimeZone::posix(rule).is_ok().then(|| Self(rule.to_owned()))
     }
 
+    /// Returns the zone with this name in the time zone database.
+    pub fn named(name: &str) -> Option<Self> {
+        Some(Self(TimeZone::get(name).ok()?.iana_name()?.to_owned()))
+    }
+
     fn time_zone(&self) -> Option<TimeZone> {
         match self.0.as_str() {
             "" => Some(TimeZone::UTC),
-            rule => TimeZone::posix(rule).ok(),
+            text => TimeZone::posix(text).or_else(|_| TimeZone::get(text)).ok(),
         }
+    }
+}
+
+impl Serialize for Zone {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        // A leader of the previous release reads only rules, and would never run the job.
+        if !self.0.is_empty() && TimeZone::posix(&self.0).is_err() {
+            format::require_level(FeatureLevel::GUARDS);
+        }
+        serializer.serialize_newtype_struct("Zone", &self.0)
     }
 }
 

@@ -155,3 +155,24 @@ proptest! {
         prop_assert_eq!(schedule.last_between(after, until), last);
     }
 }
+
+#[test]
+fn a_named_zone_follows_changes_that_no_yearly_rule_describes() {
+    let schedule = Schedule {
+        zone: Zone::named("Africa/Casablanca").unwrap(),
+        ..Schedule::new("0 3 * * *".parse().unwrap())
+    };
+    let at =
+        |text: &str| Timestamp::from_unix(text.parse::<jiff::Timestamp>().unwrap().as_second(), 0);
+
+    // Morocco sets its clocks back for Ramadan.
+    for (after, expected) in [
+        ("2025-02-01T00:00Z", "2025-02-01T02:00Z"),
+        ("2025-03-10T00:00Z", "2025-03-10T03:00Z"),
+    ] {
+        assert_eq!(schedule.next_after(at(after)), Some(at(expected)));
+    }
+    for name in ["", "Asia", "../etc/passwd", "Mars/Base", "Etc/Unknown"] {
+        assert_eq!(Zone::named(name), None, "{name}");
+    }
+}

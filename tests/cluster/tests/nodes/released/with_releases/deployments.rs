@@ -68,6 +68,10 @@ fn old_and_new_clients_share_the_deployment_history_during_an_upgrade() {
     };
     for node in 0..2 {
         alternate(cluster.host(0));
+        // A time zone needs no upgrade of the other node.
+        let job =
+            "--mode replicated-job --schedule @daily --schedule-zone Europe/Berlin shoal/hello";
+        cluster_tests::line::shoal(cluster.host(0), &format!("service create -d {job}"));
         let host = cluster.host_mut(node);
         host.stop_daemon();
         host.set_binary(&new);

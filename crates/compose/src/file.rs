@@ -285,7 +285,9 @@ impl File<'_> {
             // The deployment checks whether the stored variables stand in for the file.
             let may_be_missing =
                 file.is_optional || environment.assumes_variables || !environment.stored.is_empty();
-            if may_be_missing && !absolute(self.directory, &file.path).exists() {
+            let is_missing = !absolute(self.directory, &file.path).exists();
+            report.lacks_env_file |= is_missing && !may_be_missing;
+            if may_be_missing && is_missing {
                 let name = stored::file_name(&written.path);
                 *report.variables.missing.entry(name).or_default() |= !file.is_optional;
                 continue;

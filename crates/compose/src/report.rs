@@ -64,6 +64,8 @@ pub struct Report {
     pub client_devices: BTreeMap<String, String>,
     /// The env files that the project uses, even if they do not exist.
     pub env_files: BTreeSet<PathBuf>,
+    /// One of the errors is that a service's env file does not exist.
+    pub lacks_env_file: bool,
     /// The real path of `.env`, if a service reads it although `--env-file` names another file.
     pub unreplaced_env_file: Option<PathBuf>,
     /// The project's paths that production writes to as well, each with the error to report if

@@ -75,7 +75,7 @@ impl Engine {
 
         let reason = match request.judge(&name, &volume.labels) {
             PurgeVerdict::Unrelated => return,
-            PurgeVerdict::Keep(reason) => reason.to_owned(),
+            PurgeVerdict::Keep(cause) => cause.message().to_owned(),
             PurgeVerdict::Delete if is_mounted() => "a container mounts it".to_owned(),
             // A plugin's volume gets the label on each node that mounts it, whoever created it.
             PurgeVerdict::Delete

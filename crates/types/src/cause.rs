@@ -1,9 +1,12 @@
-//! Why a task or a node is in its state.
+//! Why a task or a node is in its state, why a deployment took place, and why a volume was kept.
 //!
-//! The layouts of both statuses are frozen, and nodes of every release report a cause as text.
+//! These causes are stored and sent as text, in layouts that are frozen.
 //! Only this module interprets that text, so the texts here must not change.
 
-use crate::{TaskState, TaskStatus, object::NodeStatus};
+use crate::{
+    TaskState, TaskStatus,
+    object::{HistoryEntry, NodeStatus},
+};
 
 /// Why a task has ended or is waiting.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -25,6 +28,10 @@ pub enum TaskCause {
     IgnoredStopSignal,
     /// The task runs without some shipped files, because its service had changed them too.
     KeptFiles,
+    /// A registry has not delivered the image, which says nothing about the image itself.
+    PullFailed,
+    /// The image has no variant for the node's platform.
+    WrongPlatform,
 }
 
 impl TaskCause {
@@ -41,12 +48,12 @@ impl TaskCause {
             _ if text.contains(TaskStatus::MOVING_TO) => Some(Self::DataMoving),
             _ if text.ends_with(TaskStatus::RESTORING) => Some(Self::DataMoving),
             _ if text.ends_with(TaskStatus::CONVERTING) => Some(Self::DataMoving),
-            _ => None,
+            _ if !text.contains(TaskStatus::NO_IMAGE) => None,
+            _ if text.contains(TaskStatus::NO_PLATFORM) => Some(Self::WrongPlatform),
+            _ => Some(Self::PullFailed),
         }
     }
-}
 
-impl TaskCause {
     /// Returns whether the task was killed at the end of its grace period.
     pub fn is_kill(self) -> bool {
         matches!(self, Self::KilledWhileStopping | Self::IgnoredStopSignal)
@@ -76,6 +83,11 @@ impl TaskStatus {
     pub const RESTORING: &str = " is being restored";
     /// The end of the error for [`TaskCause::DataMoving`] during a conversion.
     pub const CONVERTING: &str = " is being converted to btrfs";
+
+    /// Part of the error for [`TaskCause::PullFailed`], in Docker's words. The image follows.
+    pub const NO_IMAGE: &str = "No such image: ";
+    /// Part of the error for [`TaskCause::WrongPlatform`], in Docker's words.
+    pub const NO_PLATFORM: &str = "no matching manifest";
 
     /// Returns the cause of this status, if it is one that Shoal acts on.
     pub fn cause(&self) -> Option<TaskCause> {
@@ -179,9 +191,83 @@ impl NodeStatus {
     }
 }
 
+/// What an entry of a project's history has deployed, if it is not the project's files.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum HistoryCause {
+    /// A change of stored variables.
+    Variables,
+    /// The return to a restore point.
+    Restore,
+}
+
+impl HistoryCause {
+    /// Returns the text for [`HistoryEntry::cause`]. `details` is only displayed.
+    pub fn describe(self, details: &str) -> String {
+        match self {
+            Self::Variables => format!("env {details}"),
+            Self::Restore => format!("restore {details}"),
+        }
+    }
+}
+
+impl HistoryEntry {
+    pub fn has_cause(&self, cause: HistoryCause) -> bool {
+        self.cause.starts_with(&cause.describe(""))
+    }
+}
+
+/// Why the removal of a stack keeps a volume.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum KeptCause {
+    External,
+    Shared,
+    /// It has the stack's prefix or is declared by it, but lacks its label.
+    Foreign,
+    /// The stack is a fork from before a restore of the managers.
+    Successor,
+}
+
+impl KeptCause {
+    pub fn message(self) -> &'static str {
+        match self {
+            Self::External => "it is external",
+            Self::Shared => "a service outside the stack mounts it",
+            Self::Foreign => "the stack did not create it",
+            Self::Successor => "a later stack of this name may have created it",
+        }
+    }
+
+    /// Derives the cause from a node's report.
+    pub fn from_text(text: &str) -> Option<Self> {
+        [Self::External, Self::Shared, Self::Foreign, Self::Successor]
+            .into_iter()
+            .find(|cause| cause.message() == text)
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_missing_platform_is_not_a_failed_pull() {
+        for (text, expected) in [
+            (
+                "No such image: a:1: connection refused",
+                TaskCause::PullFailed,
+            ),
+            (
+                "No such image: a:1: no matching manifest for linux/arm64",
+                TaskCause::WrongPlatform,
+            ),
+            (
+                "task: non-zero exit (1): No such image: a:1",
+                TaskCause::Exited,
+            ),
+        ] {
+            assert_eq!(TaskCause::from_text(text), Some(expected), "{text}");
+        }
+    }
     use crate::{Timestamp, object::NodeState};
 
     #[test]

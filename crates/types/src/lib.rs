@@ -45,7 +45,7 @@ pub mod variable;
 pub mod wire;
 
 pub use allow::{Allow, Confined, ParseAllowError};
-pub use cause::{NodeCause, TaskCause, Unready};
+pub use cause::{HistoryCause, KeptCause, NodeCause, TaskCause, Unready};
 pub use id::{
     ClusterId, ContainerId, Generation, Id, NetworkId, NodeId, ObjectId, ParseIdError, RaftId,
     ServiceId, Slot, TaskId, Version,

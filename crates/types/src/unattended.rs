@@ -128,6 +128,8 @@ pub struct Inputs {
 pub struct Report {
     pub outcome: Outcome,
     pub error: String,
+    /// A service has failed, so `error` quotes the output that explains it.
+    pub is_service_failure: bool,
     pub hazards: Vec<OpenHazard>,
     /// The exceptions that the grant lacks.
     pub missing: Vec<Allow>,

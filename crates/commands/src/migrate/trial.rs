@@ -15,7 +15,7 @@ use shoal_api_types::{
     wire::{Mount, ServiceSpec, Task, TaskState},
 };
 use shoal_project::{run::wait::Wait, text::printable};
-use shoal_types::{TaskStatus, spec::ContainerOptions};
+use shoal_types::{TaskCause, spec::ContainerOptions};
 
 use super::{
     decode,
@@ -224,7 +224,10 @@ async fn watch(target: &Target<'_>, job: &str) -> Result<Outcomes> {
 fn outcome(task: &Task, age: Duration) -> Option<Result<(), String>> {
     let status = &task.status;
     // Some runtimes look for the program only after the container has started.
-    let has_started = status.err.starts_with(TaskStatus::EXITED);
+    let has_started = matches!(
+        TaskCause::from_text(&status.err),
+        Some(TaskCause::Exited | TaskCause::OutOfMemory)
+    );
     if has_started || status.state == TaskState::Complete || status.err.contains(NO_PROGRAM) {
         Some(Ok(()))
     } else if status.state.is_terminal() || (!status.err.is_empty() && age > TIMEOUT) {

@@ -136,7 +136,10 @@ impl Container {
         let pulled = images.pull_for_task(name, auth, progress);
         let pulled = pulled.await.map_err(|error| {
             let error = shoal_types::text::without_error_numbers(&error_chain(&error));
-            StepError::Permanent(format!("No such image: {name}: {error}"))
+            StepError::Permanent(format!(
+                "{}{name}: {error}",
+                shoal_types::TaskStatus::NO_IMAGE
+            ))
         })?;
         self.report_pull(name, &pulled, began);
         // If the image was removed since the pull, the next attempt pulls it again.

@@ -130,7 +130,7 @@ fn excerpt(report: &Report) -> String {
             .map(|hazard| hazard.text.as_str())
             .collect(),
         // The error of a task quotes its output, but that of a build does not.
-        Outcome::Failed if !error.contains("\n  | ") => {
+        Outcome::Failed if !report.is_service_failure => {
             vec![error, output.strip_suffix(error).unwrap_or(output)]
         }
         _ => vec![error],

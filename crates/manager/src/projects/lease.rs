@@ -2,7 +2,7 @@
 
 use shoal_raft_store::{Change, State};
 use shoal_types::{
-    Timestamp,
+    HistoryCause, Timestamp,
     object::{Deployer, HistoryEntry, Kind, Lease, LeaseId, LeaseState, project::Action},
     unattended::caller_name,
 };
@@ -60,11 +60,12 @@ pub(crate) fn decide(
 impl Acquisition {
     /// Also recognises the actions that clients request as deployments.
     fn action(&self) -> Action {
-        let cause = self.entry.as_ref().map_or("", |entry| entry.cause.as_str());
+        let mut entry = self.entry.iter();
+        let sets_variables = entry.any(|entry| entry.has_cause(HistoryCause::Variables));
 
         match self.action {
             _ if self.holder.token == caller_name(&self.stack) => Action::Update,
-            Action::Deploy if cause.starts_with(deployments::VARIABLE_CAUSE) => Action::Variables,
+            Action::Deploy if sets_variables => Action::Variables,
             action => action,
         }
     }

@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use shoal_engine::Ended;
-use shoal_types::{Desired, TaskState, TaskStatus};
+use shoal_types::{Desired, TaskCause, TaskState, TaskStatus};
 
 use super::machine::{self, Action, Container};
 
@@ -54,10 +54,8 @@ pub(crate) fn outcome(status: &TaskStatus) -> Ended {
     let (code, error) = match status.state {
         TaskState::Complete => (0, ""),
         TaskState::Failed if code == 0 => (NOT_COMPLETED, status.err.as_str()),
-        TaskState::Failed if status.err.ends_with(TaskStatus::OUT_OF_MEMORY) => {
-            (code, "the command ran out of memory")
-        }
-        TaskState::Failed if status.err.starts_with(TaskStatus::EXITED) => (code, ""),
+        TaskState::Failed if status.is_out_of_memory() => (code, "the command ran out of memory"),
+        TaskState::Failed if status.cause() == Some(TaskCause::Exited) => (code, ""),
         TaskState::Failed => (code, status.err.as_str()),
         _ => (
             NOT_COMPLETED,

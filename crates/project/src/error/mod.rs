@@ -11,7 +11,7 @@ use shoal_api_types::{
     wire::{ErrorBody, ErrorCode, ObjectRef, docker_phrases},
 };
 use shoal_compose::{error::LoadError, syntax::BadValue};
-use shoal_types::unattended::Outcome;
+use shoal_types::{TaskCause, unattended::Outcome};
 
 pub use shoal_compose::error::lower_os;
 
@@ -90,7 +90,7 @@ pub struct ServiceFailure {
 impl ServiceFailure {
     /// Returns whether a registry has not delivered the image, which says nothing about the release.
     pub fn is_failed_pull(&self) -> bool {
-        self.cause.contains("No such image: ") && !self.cause.contains("no matching manifest")
+        TaskCause::from_text(&self.cause) == Some(TaskCause::PullFailed)
     }
 }
 
@@ -184,6 +184,14 @@ impl CliError {
     pub fn with_outcome(self, outcome: Outcome) -> Self {
         let error = Box::new(self);
         Self::Stopped { outcome, error }
+    }
+
+    /// Returns the error without the text and the marks that were put around it.
+    pub fn root(&self) -> &Self {
+        match self {
+            Self::Wrapped { error, .. } | Self::Stopped { error, .. } => error.root(),
+            _ => self,
+        }
     }
 
     /// The code of the daemon's response. dockerd sends none.

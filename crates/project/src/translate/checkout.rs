@@ -13,11 +13,10 @@ use crate::model::existing::Existing;
 
 /// Checks the project after its relative paths have been replaced.
 pub(crate) fn project(loaded: &mut Loaded, existing: &Existing) {
-    if loaded.report.check().is_err_and(|error| {
-        ["env", "variable"]
-            .iter()
-            .any(|word| error.to_string().contains(word))
-    }) && loaded.stored().is_empty()
+    let lacks_values = loaded.report.lacks_env_file || !loaded.report.unset_variables().is_empty();
+    if lacks_values
+        && loaded.report.check().is_err()
+        && loaded.stored().is_empty()
         && !loaded.has_env_file()
     {
         let hint = "The cluster reads only the repository. If an env file is not there, store it with: shoal project env set --from-file FILE";

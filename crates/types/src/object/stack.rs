@@ -7,7 +7,7 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
-use crate::{NodeId, Timestamp, spec::stack_of};
+use crate::{KeptCause, NodeId, Timestamp, spec::stack_of};
 
 /// The body of a [`StackRecord`](super::StackRecord).
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -109,14 +109,11 @@ pub struct PurgeReport {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PurgeVerdict {
     Unrelated,
-    Keep(&'static str),
+    Keep(KeptCause),
     Delete,
 }
 
 impl PurgeRequest {
-    /// The reason for keeping an external volume.
-    pub const EXTERNAL: &str = "it is external";
-
     /// Decides about the copy of the volume `name` that has these labels.
     pub fn judge(&self, name: &str, labels: &BTreeMap<String, String>) -> PurgeVerdict {
         // An earlier stack with the fork's name may have left the label.
@@ -135,31 +132,28 @@ impl PurgeRequest {
 
         let is_copy = labels.contains_key(super::Fork::COPY_LABEL);
         if is_own && self.data.is_restored_fork && !is_copy {
-            PurgeVerdict::Keep("a later stack of this name may have created it")
+            PurgeVerdict::Keep(KeptCause::Successor)
         } else if is_own {
             self.obstacle(name)
                 .map_or(PurgeVerdict::Delete, PurgeVerdict::Keep)
         } else if self.data.declared.contains(name) || only_has_prefix {
-            PurgeVerdict::Keep("the stack did not create it")
+            PurgeVerdict::Keep(KeptCause::Foreign)
         } else {
             PurgeVerdict::Unrelated
         }
     }
 
     /// Returns why the volume stays even if the stack created it.
-    pub fn obstacle(&self, name: &str) -> Option<&'static str> {
+    pub fn obstacle(&self, name: &str) -> Option<KeptCause> {
         let selects = |entry: &String| match entry.split_once("{{") {
             Some((prefix, _)) => !prefix.is_empty() && name.starts_with(prefix),
             None => entry == name,
         };
 
         if self.data.external.iter().any(selects) {
-            return Some(Self::EXTERNAL);
+            return Some(KeptCause::External);
         }
-        self.shared
-            .iter()
-            .any(selects)
-            .then_some("a service outside the stack mounts it")
+        self.shared.iter().any(selects).then_some(KeptCause::Shared)
     }
 }
 

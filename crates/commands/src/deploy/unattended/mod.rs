@@ -84,6 +84,7 @@ pub fn run(job: Job) -> Report {
         } else {
             Outcome::Hazard
         };
+        report.is_service_failure = matches!(error.root(), CliError::Service(_));
         report.error = error.to_string();
         output::note(&report.error);
     }

@@ -5,7 +5,7 @@
 
 use shoal_raft_store::State;
 use shoal_types::{
-    Timestamp,
+    HistoryCause, Timestamp,
     object::{DeploymentState, HistoryEntry, HistoryResult, Lease, LeaseState, Sensitive, kind},
 };
 
@@ -16,11 +16,6 @@ const MAX_ENTRIES: usize = 100;
 pub(super) const RECORD_BUDGET: usize = 256 << 10;
 /// A lease holds less, because each renewal writes it again.
 pub(super) const LEASE_BUDGET: usize = 64 << 10;
-
-/// The start of the cause that `shoal project env` reports.
-pub(crate) const VARIABLE_CAUSE: &str = "env ";
-/// The start of the cause of a restore, which the ID of its point follows.
-pub(crate) const RESTORE_CAUSE: &str = "restore ";
 
 /// How a deployment ended.
 #[derive(Debug, Clone)]
@@ -88,7 +83,7 @@ pub(super) fn recorded(state: &State, stack: &str) -> Vec<HistoryEntry> {
 
 /// Returns whether the last successful deployment of `stack` was the return to a restore point.
 pub fn follows_restore(state: &State, stack: &str) -> bool {
-    last_success(&recorded(state, stack)).is_some_and(|live| live.cause.starts_with(RESTORE_CAUSE))
+    last_success(&recorded(state, stack)).is_some_and(|live| live.has_cause(HistoryCause::Restore))
 }
 
 fn position(entry: &HistoryEntry) -> (u64, u64) {
@@ -106,7 +101,7 @@ pub(super) fn last_releases(entries: &[HistoryEntry]) -> Vec<u64> {
     let releases = entries.iter().rev().filter(|entry| {
         entry.attempt == 0
             && entry.result == HistoryResult::Deployed
-            && !entry.cause.starts_with(VARIABLE_CAUSE)
+            && !entry.has_cause(HistoryCause::Variables)
     });
     releases.map(|entry| entry.number).take(KEPT).collect()
 }

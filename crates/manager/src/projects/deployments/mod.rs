@@ -26,7 +26,6 @@ pub use self::{
     records::{add_logins, record_of, records},
 };
 pub(crate) use self::{
-    history::{RESTORE_CAUSE, VARIABLE_CAUSE},
     lease::{acquire, lease_of, marks, record_restore, release, set_renewal},
     records::images,
     retention::maintenance,

@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use rand::{Rng, RngExt as _};
 use shoal_raft_store::{Change, State};
 use shoal_types::{
-    Id, Timestamp, anonymous, host_path,
+    HistoryCause, Id, Timestamp, anonymous, host_path,
     object::{
         Deployer, HistoryEntry, HistoryResult, Kind, OperationPhase, OperationSource, Point,
         PointCause, PointSource, PointState, ProjectRestore, RestorePhase, RestoreProgress,
@@ -27,7 +27,7 @@ use super::{local, project};
 use crate::{
     control::ControlError,
     draft::Draft,
-    projects::{activity, deployments, stacks::is_down},
+    projects::{activity, stacks::is_down},
     volumes::{self, Restore},
 };
 
@@ -336,7 +336,7 @@ fn switch(
         ended_at: Some(now),
         deployer: progress.requester.clone(),
         commit: project.commit.clone(),
-        cause: format!("{}{}", deployments::RESTORE_CAUSE, progress.point),
+        cause: HistoryCause::Restore.describe(&progress.point),
         changes: lines.join("\n"),
         result: HistoryResult::Deployed,
         ..HistoryEntry::default()

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use shoal_raft_store::State;
 use shoal_types::{
-    NodeId,
+    KeptCause, NodeId,
     image::digest_of,
     object::{Fork, PurgeRequest, Service, StackData},
     spec::{Mount, MountKind, stack_of},
@@ -205,7 +205,7 @@ pub fn forecast(state: &State, stack: &str) -> BTreeMap<String, Option<&'static 
     );
 
     let judged = names.into_iter().map(|name| {
-        let obstacle = request.obstacle(&name);
+        let obstacle = request.obstacle(&name).map(KeptCause::message);
         (name, obstacle)
     });
     judged.collect()

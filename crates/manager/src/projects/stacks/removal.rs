@@ -4,10 +4,10 @@ use std::{collections::BTreeMap, path::Path, time::Duration};
 
 use shoal_raft_store::{Change, State, VolumeChange};
 use shoal_types::{
-    Id, NodeId,
+    Id, KeptCause, NodeId,
     object::{
-        ForkPhase, Homes, Kind, NamedKind, PurgeReport, PurgeRequest, StackRecord, StackRemoval,
-        StackState, Volume, kind, project::Action,
+        ForkPhase, Homes, Kind, NamedKind, PurgeReport, StackRecord, StackRemoval, StackState,
+        Volume, kind, project::Action,
     },
     spec::stack_of,
 };
@@ -200,7 +200,7 @@ pub(super) fn advance(
         let is_needed = removal
             .kept
             .values()
-            .any(|reason| reason == PurgeRequest::EXTERNAL);
+            .any(|reason| KeptCause::from_text(reason) == Some(KeptCause::External));
         // Each new leader measures `idle` from zero, so frequent elections would keep all records.
         let is_old = idle >= RESULT_KEPT
             || (idle >= MIN_RESULT_KEPT

@@ -9,7 +9,7 @@ use futures_util::future::join_all;
 use shoal_raft_store::{Change, State, Store};
 use shoal_transport::clock;
 use shoal_types::{
-    Timestamp,
+    HistoryCause, Timestamp,
     image::tag_of,
     object::{CandidateStage, Following, ImageWatch, UpdatePolicy, kind},
     spec::stack_of,
@@ -208,7 +208,7 @@ impl Poller {
         let mut rollbacks = deployments::history(state, stack, now);
         rollbacks.retain(|entry| {
             entry.attempt == 0
-                && (entry.restored.is_some() || entry.cause.starts_with(deployments::RESTORE_CAUSE))
+                && (entry.restored.is_some() || entry.has_cause(HistoryCause::Restore))
         });
         let recipes: Vec<_> = records
             .iter()

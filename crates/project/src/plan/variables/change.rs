@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use shoal_api_types::wire::{Service, ServiceSpec, Variable, VariableChange, VariableUpdate};
 use shoal_compose::variables::{Uses, find};
+use shoal_types::HistoryCause;
 
 use crate::{
     error::Result,
@@ -166,7 +167,10 @@ pub(crate) fn cause(update: &VariableUpdate) -> String {
         .iter()
         .map(|change| change.spec.name.as_str())
         .collect();
-    human::ellipsis(&format!("env {verb} {}", names.join(" ")), 60)
+    human::ellipsis(
+        &HistoryCause::Variables.describe(&format!("{verb} {}", names.join(" "))),
+        60,
+    )
 }
 
 /// A variable in a route or command changes nowhere until a deployment changes it everywhere.

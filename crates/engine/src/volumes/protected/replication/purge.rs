@@ -16,7 +16,9 @@ impl Volumes {
         for name in self.replica_names() {
             match request.judge(&name, &self.replica_labels(&name)) {
                 PurgeVerdict::Unrelated => {}
-                PurgeVerdict::Keep(reason) => drop(report.kept.insert(name, reason.to_owned())),
+                PurgeVerdict::Keep(cause) => {
+                    drop(report.kept.insert(name, cause.message().to_owned()));
+                }
                 PurgeVerdict::Delete if report.kept.contains_key(&name) => {}
                 PurgeVerdict::Delete => match self.purge_replica(&name) {
                     Ok(()) => report.removed.extend([name]),

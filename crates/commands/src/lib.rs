@@ -27,6 +27,7 @@ mod context;
 mod credentials;
 mod deploy;
 
+pub mod error;
 mod error_hints;
 mod image;
 mod inspect;
@@ -75,7 +76,7 @@ use futures_util::FutureExt as _;
 use shoal_compose::{input_files, spelling};
 #[cfg(unix)]
 pub use shoal_project::platform::rootless_exec_root;
-pub use shoal_project::{error, model::spec::capability, text::tabs};
+pub use shoal_project::{model::spec::capability, text::tabs};
 
 pub use self::{
     cli::{command, shape},
@@ -85,7 +86,7 @@ pub use self::{
 };
 use crate::{
     cli::{Cli, Extension, Global, Refusal, TopCommand},
-    error::{CliError, Result},
+    error::{CliError, Result, usage},
     remote::Target,
     session::Session,
 };
@@ -116,7 +117,7 @@ pub fn run_command_line<S: Subcommand>(words: &[OsString], run_local: fn(S) -> R
 }
 
 fn typed<T: FromArgMatches>(matches: &ArgMatches) -> Result<T> {
-    T::from_arg_matches(matches).map_err(|error| CliError::Usage(error.to_string()))
+    T::from_arg_matches(matches).map_err(|error| usage(error.to_string()))
 }
 
 fn dispatch(matches: &ArgMatches, extension: Extension) -> Result {

@@ -6,7 +6,7 @@ use clap::Args;
 use shoal_api_types::client::Filters;
 
 use crate::{
-    error::{CliError, Result},
+    error::{CliError, Result, with_status},
     opts::{self, BadValue, Filter},
     output,
     time::{Clock, Notation, TimeError},
@@ -60,6 +60,6 @@ impl PruneFlags {
                 "\nCancelled because there was no confirmation. Use --force to skip the prompt.",
             );
         }
-        Err(CliError::exit(0))
+        Err(with_status(0, CliError::Reported))
     }
 }

@@ -16,7 +16,7 @@ use shoal_project::{
 };
 
 use crate::{
-    error::{CliError, Result},
+    error::{CliError, Result, exit_with},
     opts::TableFormat,
     output::{self, Columns, Row, table},
     session::Session,
@@ -73,7 +73,7 @@ pub(crate) async fn run(session: &Session, args: &StatusArgs) -> Result {
         let rows: Vec<Row> = problems.iter().map(row).collect();
         table::print(&args.format, false, &COLUMNS, &rows)?;
     }
-    CliError::exit_with(u8::from(!problems.is_empty()))
+    exit_with(u8::from(!problems.is_empty()))
 }
 
 async fn of_swarm(api: &Client, stack: &str, shows_hints: bool) -> Result<(Vec<Problem>, String)> {

@@ -50,6 +50,6 @@ pub(crate) async fn run(session: &Session, args: &WebArgs) -> Result {
         || output::note("Waiting for a change to end. Press Ctrl-C again to interrupt it.");
     tokio::select! {
         () = shoal_web::finish_operations(explain) => Ok(()),
-        _ = interrupts.recv() => Err(CliError::INTERRUPTED),
+        _ = interrupts.recv() => Err(CliError::Interrupted),
     }
 }

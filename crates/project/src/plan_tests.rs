@@ -11,7 +11,7 @@ use shoal_api_types::{
 };
 
 use crate::{
-    error::{CliError, Result},
+    error::{Error, Result},
     model::{
         desired::Desired,
         existing::{Existing, Replaced, Snapshot},
@@ -78,7 +78,7 @@ impl Effects for Model {
                 self.write(spec);
             }
         }
-        Err(CliError::SAID)
+        Err(Error::Reported)
     }
 }
 

@@ -11,7 +11,7 @@ use shoal_api_types::{
 };
 use shoal_image_name::digest::Digest;
 use shoal_project::{
-    error::{CliError, Result},
+    error::{Error, Result},
     model::{
         changes,
         event::{Event, Reporter},
@@ -181,7 +181,7 @@ impl Caller for Viewer {
 }
 
 async fn run(request: RollbackRequest, viewer: &Rc<Viewer>) -> Result {
-    let too_slow = |_| CliError::message("The cluster did not respond in time.");
+    let too_slow = |_| Error::message("The cluster did not respond in time.");
     let cx = &Context {
         api: request
             .api
@@ -206,13 +206,13 @@ async fn run(request: RollbackRequest, viewer: &Rc<Viewer>) -> Result {
         return Ok(());
     };
     if confirmed != plan.digest {
-        return Err(CliError::message(
+        return Err(Error::message(
             "The project has changed since this plan was shown, so nothing was rolled back. Reload the page.",
         ));
     }
 
     if request.accepted < proposal.hazards.len() {
-        return Err(CliError::message(
+        return Err(Error::message(
             "Nothing was rolled back. Accept each hazard first.",
         ));
     }

@@ -16,7 +16,7 @@ use rustix::{
 };
 use shoal_commands::{
     RawMode,
-    error::{CliError, Result},
+    error::{CliError, Result, exit_with},
 };
 use shoal_runtime::oci::SpawnedProcess;
 
@@ -37,7 +37,7 @@ pub(super) fn wait(process: &SpawnedProcess, signals: &SignalFd) -> Result {
     };
     let code =
         relay(process, signals).map_err(CliError::file("failed to wait for the container"))?;
-    CliError::exit_with(code)
+    exit_with(code)
 }
 
 fn relay(process: &SpawnedProcess, signals: &SignalFd) -> io::Result<u8> {

@@ -22,7 +22,7 @@ use std::{
 use clap::{FromArgMatches, error::ErrorKind};
 use serde_json::json;
 use shoal_commands::{
-    error::{CliError, Result},
+    error::{CliError, Result, ended},
     output,
 };
 use shoal_runtime::oci::{BundleError, Console, Containers, CreateOptions};
@@ -212,7 +212,7 @@ fn run_container(global: &Global, containers: &Containers, args: &RunArgs) -> Re
     let created = created.map_err(failed("run failed"))?;
     warn(global, &created.warnings);
     let start = || containers.start(id).map_err(failed("run failed"));
-    let ended = if args.detach {
+    let result = if args.detach {
         match start() {
             Ok(()) => return Ok(()),
             error => error,
@@ -226,18 +226,15 @@ fn run_container(global: &Global, containers: &Containers, args: &RunArgs) -> Re
     if !args.keep {
         let removed = containers.delete(id, true);
         // If both the container and its removal fail, report the container's error.
-        ended?;
+        result?;
         return removed.map_err(cli_error);
     }
-    ended
+    result
 }
 
 fn exec(global: &Global, containers: &Containers, args: ExecArgs) -> Result {
     let detach = args.detach;
-    let not_executed = |error: CliError| CliError::Ended {
-        code: NOT_EXECUTED,
-        message: format!("exec failed: {error}"),
-    };
+    let not_executed = |error: CliError| ended(NOT_EXECUTED, format!("exec failed: {error}"));
     let id = args.id.clone();
     let (options, warnings) = process::options(containers, args).map_err(not_executed)?;
     warn(global, &warnings);

@@ -16,7 +16,7 @@ use super::files::{MemoryFiles, PartialDirectory};
 use crate::{
     config::Config,
     credentials,
-    error::{CliError, Result},
+    error::{CliError, Result, usage},
     json::text,
     output, platform,
 };
@@ -112,7 +112,7 @@ pub(super) fn logins(config: Config) -> Logins {
 
 /// Parses `--secret id=NAME[,src=FILE|,env=VARIABLE]`, and reads the secret.
 pub(super) fn secret(text: &str) -> Result<(String, Vec<u8>)> {
-    let invalid = |problem: &str| CliError::Usage(format!("invalid secret {text:?}: {problem}"));
+    let invalid = |problem: &str| usage(format!("invalid secret {text:?}: {problem}"));
     let (mut id, mut file, mut variable, mut kind) = ("", "", "", "");
     for field in text.split(',') {
         let (key, value) = field.split_once('=').unwrap_or((field, ""));
@@ -174,7 +174,7 @@ pub(super) fn agent(text: &str) -> Result<(String, PathBuf)> {
 /// directory.
 pub(super) fn context(text: &str) -> Result<(String, String, Option<PathBuf>)> {
     let invalid = |problem: &str| {
-        CliError::Usage(format!(
+        usage(format!(
             "invalid value {text:?} for --build-context: {problem}"
         ))
     };

@@ -47,7 +47,7 @@ use self::{
     remote_cache::Caches,
 };
 use crate::{
-    error::{CliError, Result, own_commands},
+    error::{CliError, Result, own_commands, usage},
     json::text,
     session::Session,
 };
@@ -79,11 +79,11 @@ pub(crate) async fn run(session: &Session, args: &BuildArgs) -> Result {
     let output = output.transpose()?.unwrap_or(Output::Image);
     if args.push && output != Output::Image {
         let text = "--push cannot be combined with an --output to files";
-        return Err(CliError::Usage(text.to_owned()));
+        return Err(usage(text.to_owned()));
     }
     if args.push && args.tag.is_empty() {
         let text = "--push needs an image name: add --tag REGISTRY/NAME";
-        return Err(CliError::Usage(text.to_owned()));
+        return Err(usage(text.to_owned()));
     }
     let shown = match args.progress {
         _ if args.quiet || args.check => Progress::Quiet,
@@ -95,7 +95,7 @@ pub(crate) async fn run(session: &Session, args: &BuildArgs) -> Result {
         crate::output::write(exported("result.txt"))?;
         return match exported("result.statuscode") {
             "0" => Ok(()),
-            _ => Err(CliError::SAID),
+            _ => Err(CliError::Reported),
         };
     }
     let id = exported(IMAGE_ID);

@@ -17,7 +17,7 @@ use tokio::{
     runtime::Handle,
 };
 
-use crate::error::{CliError, Result};
+use crate::error::{CliError, Result, usage};
 
 /// The only field that the daemon interprets.
 const REWRITE: &str = "rewrite-timestamp";
@@ -41,8 +41,7 @@ pub(super) enum Output {
 impl Output {
     /// `DIRECTORY`, `-` or `type=KIND,dest=PATH`.
     pub(super) fn parse(text: &str) -> Result<Self> {
-        let invalid =
-            |problem: &str| CliError::Usage(format!("invalid output {text:?}: {problem}"));
+        let invalid = |problem: &str| usage(format!("invalid output {text:?}: {problem}"));
         if text == "-" {
             return Self::archive("tar", "-", invalid);
         }

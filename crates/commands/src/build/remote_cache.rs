@@ -16,7 +16,7 @@ use shoal_fs::Durability;
 
 use super::BuildArgs;
 use crate::{
-    error::{CliError, Result},
+    error::{CliError, Result, usage},
     output,
 };
 
@@ -172,7 +172,7 @@ fn unsupported_kind(text: &str) -> Option<&str> {
 /// Parses a list of images, or `type=KIND,KEY=VALUE…`. `path_key` names the directory of `type=local`.
 fn parse(text: &str, flag: &str, path_key: &str) -> Result<Vec<TypedAttributes>> {
     // The value is not quoted, because the options of other cache types can be credentials.
-    let invalid = |problem: &str| CliError::Usage(format!("invalid value for {flag}: {problem}"));
+    let invalid = |problem: &str| usage(format!("invalid value for {flag}: {problem}"));
     let cache = |kind: &str, attributes: HashMap<String, String>| TypedAttributes {
         kind: kind.to_owned(),
         attributes,

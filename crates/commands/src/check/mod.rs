@@ -49,7 +49,7 @@ pub(crate) async fn doctor(session: &Session, format: &str) -> Result {
     }
 
     if !report.is_success() {
-        return Err(CliError::SAID);
+        return Err(CliError::Reported);
     }
     Ok(())
 }

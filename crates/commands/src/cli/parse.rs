@@ -8,7 +8,7 @@ use super::{
     refusal::Refusal,
     shape::{Extension, command, command_for, ends_flags, find_flag, takes_a_word},
 };
-use crate::{error::CliError, output};
+use crate::{error::usage, output};
 
 /// Parses the process's arguments. An error is ready to be printed.
 pub(crate) fn parse(words: &[OsString], extension: Extension) -> Result<ArgMatches, Refusal> {
@@ -21,7 +21,7 @@ pub(crate) fn parse(words: &[OsString], extension: Extension) -> Result<ArgMatch
         if matches!(path.split(' ').nth(1), Some("team"))
             || (path == "shoal alert add" && flag == "stack")
         {
-            return Err(Refusal::Error(CliError::Usage(format!(
+            return Err(Refusal::Error(usage(format!(
                 "--{flag} takes one value: pass it only once"
             ))));
         }

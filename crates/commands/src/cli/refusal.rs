@@ -11,7 +11,7 @@ use super::{
     hints,
     shape::{find_flag, usage},
 };
-use crate::error::CliError;
+use crate::error::{self, CliError};
 
 /// Why the command line was not run.
 #[derive(Debug)]
@@ -66,13 +66,13 @@ impl Refusal {
                 } else {
                     format!("invalid argument {value:?} for \"{flag}\" flag: {why}")
                 };
-                Self::Error(CliError::Usage(message + &see))
+                Self::Error(error::usage(message + &see))
             }
             ErrorKind::UnknownArgument => {
                 let word = context(ContextKind::InvalidArg);
                 if word.starts_with('-') {
                     let hint = hints::flag(command, path, &word, words);
-                    return Self::Error(CliError::Usage(unknown_flag(&word) + &hint + &see));
+                    return Self::Error(error::usage(unknown_flag(&word) + &hint + &see));
                 }
                 wrong_count(match positional_limits(command) {
                     (_, Some(0) | None) => "accepts no arguments".to_owned(),
@@ -97,7 +97,7 @@ impl Refusal {
                 if context(ContextKind::InvalidArg).starts_with('-') =>
             {
                 let flag = flag_names(command, &context(ContextKind::InvalidArg));
-                Self::Error(CliError::Usage(format!(
+                Self::Error(error::usage(format!(
                     "shoal: '{path}' requires the {flag} flag{see}"
                 )))
             }
@@ -108,7 +108,7 @@ impl Refusal {
             _ => {
                 let text = error.to_string();
                 let text = text.strip_prefix("error: ").unwrap_or(&text);
-                Self::Error(CliError::Usage(text.trim_end().to_owned()))
+                Self::Error(error::usage(text.trim_end().to_owned()))
             }
         }
     }

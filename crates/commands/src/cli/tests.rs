@@ -3,7 +3,7 @@
 use std::ffi::OsString;
 
 use super::{Cli, Refusal, TopCommand};
-use crate::{error::CliError, service::ServiceCommand};
+use crate::service::ServiceCommand;
 
 fn words(line: &str) -> Vec<OsString> {
     std::iter::once("shoal")
@@ -19,7 +19,10 @@ fn parse(words: &[OsString]) -> Result<Cli, Refusal> {
 
 fn refusal(line: &str) -> (String, bool) {
     match parse(&words(line)) {
-        Err(Refusal::Error(error)) => (error.to_string(), matches!(error, CliError::Usage(_))),
+        Err(Refusal::Error(error)) => (
+            error.to_string(),
+            crate::error::status_of(&error) == crate::error::USAGE,
+        ),
         other => panic!("{line}: {other:?}"),
     }
 }

@@ -9,7 +9,7 @@ use super::{
     terminal,
 };
 use crate::{
-    error::{CliError, Result},
+    error::{CliError, Result, exit_with},
     output, platform,
 };
 
@@ -58,7 +58,7 @@ pub(super) async fn start(
 /// Waits for the exit, if there is one to wait for, and passes its status on as the result of the command.
 pub(super) async fn finish(exit: Option<PendingExit>) -> Result {
     match exit {
-        Some(exit) => CliError::exit_with(exit_code(exit).await?),
+        Some(exit) => exit_with(exit_code(exit).await?),
         None => Ok(()),
     }
 }

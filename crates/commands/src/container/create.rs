@@ -15,7 +15,7 @@ use super::{
     terminal,
 };
 use crate::{
-    error::{CliError, Result, USAGE},
+    error::{CliError, Result, USAGE, with_status},
     image,
     output::{self, progress::Board},
     session::Session,
@@ -47,12 +47,8 @@ pub(super) fn body(
 
 /// Formats an error of `run` or `create` as Docker does, with a pointer to the help.
 pub(super) fn refusal(error: CliError, command: &str, exit_status: u8) -> CliError {
-    CliError::Wrapped {
-        before: "shoal: ".to_owned(),
-        error: Box::new(error),
-        after: format!("\n\nRun 'shoal {command} --help' for more information"),
-        exit_status: Some(exit_status),
-    }
+    let help = format!("\n\nRun 'shoal {command} --help' for more information");
+    with_status(exit_status, error.wrap("shoal: ", help))
 }
 
 /// Creates a container, and pulls its image if necessary. Returns the container's ID.

@@ -12,7 +12,7 @@ use super::{
     terminal,
 };
 use crate::{
-    error::{CliError, Result},
+    error::{CliError, Result, exit_with, usage},
     opts::list,
     session::Session,
 };
@@ -56,7 +56,7 @@ pub(crate) struct ExecArgs {
 pub(crate) async fn exec(session: &Session, args: &ExecArgs) -> Result {
     if let Some(flag) = args.command.first().filter(|word| word.starts_with('-')) {
         let container = &args.container;
-        return Err(CliError::Usage(match flag.as_str() {
+        return Err(usage(match flag.as_str() {
             "-c" => format!(
                 "-c is not a program: name a shell, as in shoal exec {container} sh -c COMMAND"
             ),
@@ -126,5 +126,5 @@ pub(crate) async fn exec(session: &Session, args: &ExecArgs) -> Result {
         return Err(CliError::message("read escape sequence"));
     }
     let code = api.exec(&id).await?.exit_code.unwrap_or(0);
-    CliError::exit_with(attached::status(code))
+    exit_with(attached::status(code))
 }

@@ -123,6 +123,7 @@ fn failed(mut error: CliError, words: &[String]) -> CliError {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::error::status_of;
 
     #[test]
     fn a_flag_after_the_image_has_a_hint() {
@@ -138,10 +139,7 @@ mod tests {
 
     #[test]
     fn a_script_can_tell_why_nothing_ran() {
-        let code = |message: &str| match failed(CliError::message(message), &[]) {
-            CliError::Wrapped { exit_status, .. } => exit_status.unwrap(),
-            other => panic!("{other:?}"),
-        };
+        let code = |message: &str| status_of(&failed(CliError::message(message), &[]));
         assert_eq!(code("exec: \"x\": executable file not found in $PATH"), 127);
         assert_eq!(code("exec /x: permission denied"), 126);
         assert_eq!(code("No such image: x"), 125);

@@ -8,7 +8,7 @@ use shoal_project::text::{human, printable, tabs};
 
 use super::find;
 use crate::{
-    error::{CliError, Result},
+    error::{CliError, Result, usage},
     output,
     session::Session,
 };
@@ -74,7 +74,7 @@ fn address(binding: &PortBinding) -> String {
 pub(super) async fn top(session: &Session, args: &TopArgs) -> Result {
     let (api, options) = (&session.api, args.options.join(" "));
     let Some(container) = &args.container else {
-        return Err(CliError::Usage(
+        return Err(usage(
             "name a container, or run shoal top for an overview of the swarm".to_owned(),
         ));
     };

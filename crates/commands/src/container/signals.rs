@@ -8,7 +8,7 @@ use tokio::sync::oneshot;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::{
-    error::{CliError, Result},
+    error::{CliError, Result, with_status},
     platform::{self, Signal, SignalName as Name},
 };
 
@@ -45,7 +45,10 @@ impl Signals {
 
 /// Returns the exit status that a shell reports for a process that was killed by `signal`.
 pub(crate) fn ended_by(signal: Name) -> CliError {
-    CliError::exit(u8::try_from(128 + signal as i32).unwrap_or(u8::MAX))
+    with_status(
+        u8::try_from(128 + signal as i32).unwrap_or(u8::MAX),
+        CliError::Interrupted,
+    )
 }
 
 /// Forwards signals to a container until it is dropped.

@@ -91,7 +91,7 @@ pub fn finish(result: Result) -> ExitCode {
     if !error.is_silent() {
         note(error.to_string());
     }
-    error.exit_code()
+    crate::error::status_of(&error).into()
 }
 
 /// Writes the warnings of a response to standard error.

@@ -12,7 +12,7 @@ use shoal_types::behavior::Status;
 
 use super::Project;
 use crate::{
-    error::{CliError, Result},
+    error::{CliError, Result, exit_with},
     opts::hazards::hazard_id,
     output::{self, Terminal},
 };
@@ -125,7 +125,7 @@ pub(super) async fn run(project: &Project<'_>, args: &CheckArgs) -> Result {
             Status(*status)
         )));
     }
-    CliError::exit_with(checks.services.iter().any(|own| own.is_unreachable).into())
+    exit_with(checks.services.iter().any(|own| own.is_unreachable).into())
 }
 
 fn unmounted(checks: &Checks) -> impl Iterator<Item = Hazard> {

@@ -12,7 +12,7 @@ use shoal_project::model::spec::idle_reason;
 use super::{Project, ps::container_id};
 use crate::{
     container,
-    error::{CliError, Result},
+    error::{CliError, Result, usage},
     opts::list,
     output,
 };
@@ -59,7 +59,7 @@ pub(super) async fn run(project: &Project<'_>, args: &ExecArgs) -> Result {
         whole => whole,
     };
     if let Some(flag) = command.first().filter(|word| word.starts_with('-')) {
-        return Err(CliError::Usage(format!(
+        return Err(usage(format!(
             "{flag} is not a program: flags go before the service"
         )));
     }

@@ -24,7 +24,7 @@ use tokio::{
 use super::Project;
 use crate::{
     container::Signals,
-    error::{CliError, Result, lower_os},
+    error::{CliError, Result, lower_os, usage},
     output, platform,
 };
 
@@ -104,7 +104,7 @@ struct Target {
 
 pub(super) async fn run(project: &Project<'_>, args: &ForwardArgs) -> Result {
     if args.ports.len() > MAX_PORTS {
-        return Err(CliError::Usage(format!(
+        return Err(usage(format!(
             "at most {MAX_PORTS} ports can be forwarded at once"
         )));
     }

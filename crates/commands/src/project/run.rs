@@ -21,7 +21,7 @@ use crate::{
         Output, Signals, ended_by,
         terminal::{self, RawMode},
     },
-    error::{CliError, Result, USAGE},
+    error::{CliError, Result, USAGE, ended, usage},
     opts::{list, shell_words::ShellWords},
     output::{self, Terminal},
     platform,
@@ -153,7 +153,7 @@ fn request(args: &RunArgs) -> Result<OneOffRequest> {
                 "--env" | "--project-name" | "--rm" | "--entrypoint" | "-T"
             ) =>
         {
-            return Err(CliError::Usage(format!(
+            return Err(usage(format!(
                 "{} goes before the service. To pass it to the entrypoint, write -- before it",
                 list::key(first)
             )));
@@ -255,10 +255,10 @@ async fn attend(connection: Hijacked, tty: bool, has_input: bool) -> Result {
             write_output(&stream, tty).await?;
             match events.recv().await {
                 Some(Event::Message(Message::Exit { code: 0, .. })) => Ok(()),
-                Some(Event::Message(Message::Exit { code, error })) => Err(CliError::Ended {
-                    code: u8::try_from(code).unwrap_or(u8::MAX),
-                    message: printable::one_line(&error).into_owned(),
-                }),
+                Some(Event::Message(Message::Exit { code, error })) => Err(ended(
+                    u8::try_from(code).unwrap_or(u8::MAX),
+                    printable::one_line(&error).into_owned(),
+                )),
                 _ => Err(lost()),
             }
         };
@@ -340,8 +340,5 @@ fn interrupted(reason: &dyn std::fmt::Display) -> CliError {
 
 /// Returns an error whose exit status differs from those of most programs, as in `docker run`.
 fn failure(message: &str) -> CliError {
-    CliError::Ended {
-        code: USAGE,
-        message: printable::lines(message).into_owned(),
-    }
+    ended(USAGE, printable::lines(message).into_owned())
 }

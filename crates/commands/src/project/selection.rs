@@ -11,7 +11,7 @@ use crate::{
     cli::TopCommand,
     config::Config,
     deploy::DeployArgs,
-    error::{CliError, Result},
+    error::{CliError, Result, usage},
     output,
     remote::{Selection, Target},
     session::Session,
@@ -290,7 +290,7 @@ impl Flags {
                 .is_ok_and(|outline| outline.definition(name).is_ok())
                 || (!name.contains(char::is_uppercase) && std::env::var_os(name).is_none());
             if self.environment.is_none() && is_mistaken {
-                return Err(CliError::Usage(format!(
+                return Err(usage(format!(
                     "after this command, --env sets a variable. Write {name}=VALUE, or select an environment with: shoal project --env {name} COMMAND"
                 )));
             }

@@ -1,8 +1,8 @@
-//! The errors of commands, and their exit statuses.
+//! The errors of operations on projects.
 
 pub mod hints;
 
-use std::{io, path::Path, process::ExitCode};
+use std::{any::Any, io, path::Path};
 
 use http::StatusCode;
 use shoal_api_types::{
@@ -15,36 +15,42 @@ use shoal_types::{TaskCause, unattended::Outcome};
 
 pub use shoal_compose::error::lower_os;
 
-pub type Result<T = (), E = CliError> = std::result::Result<T, E>;
+pub type Result<T = (), E = Error> = std::result::Result<T, E>;
 
 #[derive(Debug, thiserror::Error)]
-pub enum CliError {
+#[expect(
+    clippy::error_impl_error,
+    reason = "every operation of the crate returns it"
+)]
+pub enum Error {
     /// An error response of the daemon.
     #[error("Error response from daemon: {}", .body.message)]
     Refused { status: u16, body: Box<ErrorBody> },
     /// An object that the command looked up itself and did not find.
     #[error("{}", .0.message)]
     NotFound(Box<ErrorBody>),
-    /// Another error with text around it, and optionally another exit status.
+    /// Another error with text around it.
     #[error("{before}{error}{after}")]
     Wrapped {
         before: String,
         error: Box<Self>,
         after: String,
-        exit_status: Option<u8>,
     },
     /// Another error, with its meaning for an unattended deployment.
     #[error("{error}")]
     Stopped { outcome: Outcome, error: Box<Self> },
+    /// Another error with a value that only the caller understands. Operations pass it on.
+    #[error("{error}")]
+    Tagged {
+        tag: Box<dyn Any + Send + Sync>,
+        error: Box<Self>,
+    },
     /// An API call failed without a response from the daemon, or the response is malformed.
     #[error("{0}{hint}", hint = hints::for_transport(.0))]
     Client(ClientError),
 
     #[error(transparent)]
     Value(#[from] BadValue),
-    /// Wrong use of the command line, with the usage text.
-    #[error("{0}")]
-    Usage(String),
     #[error("{0}")]
     Message(String),
     #[error("{} failed: {}{}", .0.service, .0.cause, .0.details)]
@@ -59,10 +65,12 @@ pub enum CliError {
     /// Only a deployment from the project's files can resolve this.
     #[error("{0}")]
     NeedsFiles(String),
-    /// Exits with `code`: the exit code of a container, or one that tells a script why the container did not run. An empty
-    /// message is not printed.
-    #[error("{message}")]
-    Ended { code: u8, message: String },
+    /// The caller has cancelled the operation.
+    #[error("")]
+    Interrupted,
+    /// The operation has failed, and has already told the user why.
+    #[error("")]
+    Reported,
     /// The errors of a command that continued with its other arguments, one per line.
     #[error("{}", .0.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n"))]
     Several(Vec<Self>),
@@ -94,13 +102,7 @@ impl ServiceFailure {
     }
 }
 
-/// The exit code after the output was closed. Shells show it for a program that SIGPIPE killed.
-const BROKEN_PIPE: u8 = 128 + 13;
-
-/// Wrong use of flags, as in Docker.
-pub const USAGE: u8 = 125;
-
-impl From<ClientError> for CliError {
+impl From<ClientError> for Error {
     fn from(error: ClientError) -> Self {
         match error {
             ClientError::Refused { status, body } => Self::refused(status, *body),
@@ -109,42 +111,19 @@ impl From<ClientError> for CliError {
     }
 }
 
-impl From<SpecError> for CliError {
+impl From<SpecError> for Error {
     fn from(error: SpecError) -> Self {
         Self::Message(error.to_string())
     }
 }
 
-impl From<LoadError> for CliError {
+impl From<LoadError> for Error {
     fn from(error: LoadError) -> Self {
         Self::Message(error.to_string())
     }
 }
 
-impl CliError {
-    /// Ctrl-C, with the status that a shell shows for it.
-    pub const INTERRUPTED: Self = Self::exit(128 + 2);
-
-    /// A failure that was already reported.
-    pub const SAID: Self = Self::exit(1);
-
-    /// Ends the process with `code`, without a message.
-    pub const fn exit(code: u8) -> Self {
-        Self::Ended {
-            code,
-            message: String::new(),
-        }
-    }
-
-    /// Passes a container's exit status on as the result of the command.
-    pub fn exit_with(code: u8) -> Result {
-        if code == 0 {
-            Ok(())
-        } else {
-            Err(Self::exit(code))
-        }
-    }
-
+impl Error {
     pub fn message(text: impl Into<String>) -> Self {
         Self::Message(text.into())
     }
@@ -153,7 +132,8 @@ impl CliError {
     pub fn refused(status: StatusCode, mut body: ErrorBody) -> Self {
         body.message = own_commands(&docker_phrases::reason(&body.message));
         if docker_phrases::is_unknown_route(&body.message) {
-            body.message.push_str(": this command needs a Shoal daemon of this client's release");
+            body.message
+                .push_str(": this command needs a Shoal daemon of this client's release");
         }
         Self::Refused {
             status: status.as_u16(),
@@ -176,7 +156,6 @@ impl CliError {
             before: before.into(),
             error: Box::new(self),
             after: after.into(),
-            exit_status: None,
         }
     }
 
@@ -189,7 +168,9 @@ impl CliError {
     /// Returns the error without the text and the marks that were put around it.
     pub fn root(&self) -> &Self {
         match self {
-            Self::Wrapped { error, .. } | Self::Stopped { error, .. } => error.root(),
+            Self::Wrapped { error, .. }
+            | Self::Stopped { error, .. }
+            | Self::Tagged { error, .. } => error.root(),
             _ => self,
         }
     }
@@ -198,7 +179,9 @@ impl CliError {
     pub fn code(&self) -> Option<ErrorCode> {
         match self {
             Self::Refused { body, .. } | Self::NotFound(body) => body.code,
-            Self::Wrapped { error, .. } | Self::Stopped { error, .. } => error.code(),
+            Self::Wrapped { error, .. }
+            | Self::Stopped { error, .. }
+            | Self::Tagged { error, .. } => error.code(),
             _ => None,
         }
     }
@@ -229,7 +212,9 @@ impl CliError {
     pub fn bodies(&mut self) -> Vec<&mut ErrorBody> {
         match self {
             Self::Refused { body, .. } | Self::NotFound(body) => vec![&mut **body],
-            Self::Wrapped { error, .. } | Self::Stopped { error, .. } => error.bodies(),
+            Self::Wrapped { error, .. }
+            | Self::Stopped { error, .. }
+            | Self::Tagged { error, .. } => error.bodies(),
             Self::Several(errors) => errors.iter_mut().flat_map(Self::bodies).collect(),
             _ => Vec::new(),
         }
@@ -255,19 +240,9 @@ impl CliError {
 
     /// Whether there is no message left to print.
     pub fn is_silent(&self) -> bool {
-        self.is_broken_pipe() || matches!(self, Self::Ended { message, .. } if message.is_empty())
-    }
-
-    pub fn exit_code(&self) -> ExitCode {
         match self {
-            Self::Ended { code, .. }
-            | Self::Wrapped {
-                exit_status: Some(code),
-                ..
-            } => ExitCode::from(*code),
-            Self::Usage(_) => ExitCode::from(USAGE),
-            error if error.is_broken_pipe() => ExitCode::from(BROKEN_PIPE),
-            _ => ExitCode::FAILURE,
+            Self::Tagged { error, .. } => error.is_silent(),
+            error => matches!(error, Self::Interrupted | Self::Reported) || error.is_broken_pipe(),
         }
     }
 
@@ -290,11 +265,11 @@ pub fn own_commands(message: &str) -> String {
 }
 
 /// Prefixes an error with the operation and the object.
-pub fn failed<'a, E: Into<CliError>>(
+pub fn failed<'a, E: Into<Error>>(
     verb: &'a str,
     noun: &'a str,
     name: &'a str,
-) -> impl FnOnce(E) -> CliError + 'a {
+) -> impl FnOnce(E) -> Error + 'a {
     move |error| {
         error
             .into()
@@ -302,12 +277,13 @@ pub fn failed<'a, E: Into<CliError>>(
     }
 }
 
-
 /// Returns whether `error` says nothing about the request itself, which may have taken effect.
-pub fn is_transient(error: &CliError) -> bool {
+pub fn is_transient(error: &Error) -> bool {
     match error {
-        CliError::Wrapped { error, .. } | CliError::Stopped { error, .. } => is_transient(error),
-        CliError::Client(error) => matches!(
+        Error::Wrapped { error, .. }
+        | Error::Stopped { error, .. }
+        | Error::Tagged { error, .. } => is_transient(error),
+        Error::Client(error) => matches!(
             error,
             ClientError::Unreachable { .. }
                 | ClientError::Dial(_)
@@ -325,9 +301,9 @@ pub fn is_transient(error: &CliError) -> bool {
 mod tests {
     use super::*;
 
-    fn response(status: u16, json: &str) -> CliError {
+    fn response(status: u16, json: &str) -> Error {
         let status = StatusCode::from_u16(status).unwrap();
-        CliError::refused(status, ErrorBody::parse(status, json.as_bytes()))
+        Error::refused(status, ErrorBody::parse(status, json.as_bytes()))
     }
 
     #[test]
@@ -356,7 +332,7 @@ mod tests {
 
     #[test]
     fn errors_of_the_system_read_as_elsewhere() {
-        let missing = std::fs::read("/does/not/exist").map_err(CliError::file("open /a"));
+        let missing = std::fs::read("/does/not/exist").map_err(Error::file("open /a"));
         let message = missing.unwrap_err().to_string();
         assert_eq!(message, "open /a: no such file or directory");
     }

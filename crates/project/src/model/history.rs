@@ -9,7 +9,7 @@ use shoal_types::{
 
 use super::{places::Storage, spec};
 use crate::{
-    error::{CliError, Result},
+    error::{Error, Result},
     text::human,
 };
 
@@ -68,7 +68,7 @@ impl History {
     /// the newest record, as after an interrupted deployment, that record is the previous one.
     pub fn target(&self, number: Option<u64>, running: &[Service]) -> Result<&Record> {
         let Some((newest, older)) = self.records.split_last() else {
-            return Err(CliError::message(
+            return Err(Error::message(
                 "shoal deploy has recorded no deployment of this stack; check the project name with: shoal stack ls",
             ));
         };
@@ -97,7 +97,7 @@ None => "there is no earlier deployment".to_owned(),
             for record in &self.records {
                 text.push_str(&format!("\n  {}  {}", record.number, record.origin()));
             }
-            CliError::Message(text)
+            Error::Message(text)
         })
     }
 

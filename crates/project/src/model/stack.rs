@@ -2,7 +2,7 @@
 
 use shoal_api_types::{client::Filters, wire::Map};
 
-use crate::error::{CliError, Result};
+use crate::error::{Error, Result};
 
 /// The label that holds the stack's name. Every object of a stack has it.
 pub const NAMESPACE: &str = "com.docker.stack.namespace";
@@ -17,10 +17,10 @@ impl<'a> Stack<'a> {
         rest.and_then(|rest| rest.strip_prefix('_')).unwrap_or(name)
     }
 
-    pub fn checked(name: &'a str) -> Result<Self, CliError> {
+    pub fn checked(name: &'a str) -> Result<Self, Error> {
         let blank = |c: char| c.is_whitespace() || c == '"' || c == '\'';
         if name.trim_matches(blank).is_empty() {
-            return Err(CliError::message(format!("invalid stack name: {name:?}")));
+            return Err(Error::message(format!("invalid stack name: {name:?}")));
         }
         Ok(Self(name))
     }
@@ -61,7 +61,7 @@ pub fn check_new_name(stack: &str) -> Result {
     if stack.chars().all(is_inner) && stack.starts_with(|c: char| c.is_ascii_alphanumeric()) {
         return Ok(());
     }
-    Err(CliError::message(format!(
+    Err(Error::message(format!(
         "invalid stack name: {stack:?}. It must begin with a letter or digit, and contain only letters, digits, \"-\" and \"_\""
     )))
 }

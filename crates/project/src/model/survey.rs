@@ -10,7 +10,7 @@ use super::{
     spec::has_stopped,
     stack::Stack,
 };
-use crate::error::{CliError, Result};
+use crate::error::{Error, Result};
 
 #[derive(Debug, Default)]
 pub struct Survey {
@@ -62,7 +62,7 @@ impl Survey {
     pub fn check(&self, action: Action) -> Result {
         self.activity()
             .check(&self.name, action)
-            .map_err(CliError::Message)
+            .map_err(Error::Message)
     }
 }
 
@@ -94,6 +94,6 @@ pub fn check_unchanged(planned: &[Service], now: &[Service]) -> Result {
     if now.len() == planned.len() && now.iter().all(is_planned) {
         Ok(())
     } else {
-        Err(CliError::Outdated)
+        Err(Error::Outdated)
     }
 }

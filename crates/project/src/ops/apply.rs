@@ -6,7 +6,7 @@ use shoal_types::{behavior::LossKind, object::project::Action, unattended::Outco
 
 use super::rollback;
 use crate::{
-    error::{CliError, Result},
+    error::{Error, Result},
     model::{
         journal::Origin,
         options::{OnLoss, Options, Rehearsal},
@@ -75,7 +75,7 @@ impl Proposal {
         if let Some(settings) = &self.rehearsal {
             // The leader starts its rehearsals one after another.
             if cx.caller.job().is_some_and(|job| !job.may_rehearse) {
-                return Err(CliError::message("the rehearsal must wait for its turn")
+                return Err(Error::message("the rehearsal must wait for its turn")
                     .with_outcome(Outcome::MustRehearse));
             }
             rehearsal::run(&transaction, settings).boxed_local().await?;
@@ -102,10 +102,7 @@ impl Proposal {
                 };
                 Err(error.wrap("", format!("\nThe deployment failed. {end}")))
             }
-            (Ok(()), _)
-                if self.options.resolves_hosts
-                    && survey.history.fork.is_none() =>
-            {
+            (Ok(()), _) if self.options.resolves_hosts && survey.history.fork.is_none() => {
                 // The signals stay caught after a deployment.
                 tokio::select! {
                     result = new_ports::wait(cx, &survey.name, &self.plan).boxed_local() => result,
@@ -199,7 +196,7 @@ impl Proposal {
                     Box::pin(self.scale_back(cx)).await?;
                     let left = Box::pin(checker.settle()).await?.lost;
                     Box::pin(checker.conclude(&left, false)).await?;
-                    return Err(CliError::message(
+                    return Err(Error::message(
                         "The scaling failed. The services have their previous number of replicas.",
                     ));
                 }

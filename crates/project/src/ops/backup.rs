@@ -8,7 +8,7 @@ use shoal_api_types::{
 };
 
 use crate::{
-    error::{CliError, Result},
+    error::{Error, Result},
     model::event::{Fraction, ProgressLines, Reporter},
     run::wait::Wait,
     text::human,
@@ -24,7 +24,7 @@ pub async fn wait(
     reporter: &dyn Reporter,
     board: &mut dyn ProgressLines,
     mut pending: BTreeMap<String, u64>,
-) -> Result<(Vec<(String, String)>, Vec<CliError>)> {
+) -> Result<(Vec<(String, String)>, Vec<Error>)> {
     let (mut saved, mut errors) = (Vec::new(), Vec::new());
     Wait::unlimited(reporter)
         .until(async |_| {
@@ -66,7 +66,7 @@ async fn poll(api: &Client, reporter: &dyn Reporter) -> Result<BackupOverview> {
             Err(_) if !is_late => Ok(None),
             Err(error) => {
                 let hint = "\nThe backups may still complete: see \"shoal backup ls\"";
-                Err(CliError::from(error).wrap("", hint))
+                Err(Error::from(error).wrap("", hint))
             }
         })
         .await
@@ -88,7 +88,7 @@ fn outcome(name: &str, ended: Option<&BackupRepository>) -> Result<String> {
         }
         Some(_) => "the volume was replaced during the run".to_owned(),
     };
-    Err(CliError::message(format!(
+    Err(Error::message(format!(
         "failed to back up {name}: {problem}"
     )))
 }

@@ -6,7 +6,7 @@ use shoal_compose::{Loaded, Sources, load_with_notices, selection::relative};
 use shoal_types::{object::project::Action, selection::GIT_CRYPT, unattended::Job};
 
 use crate::{
-    error::{CliError, Result},
+    error::{Error, Result},
     model::{
         build::CONNECTIONS,
         journal::Origin,
@@ -95,7 +95,7 @@ pub fn plan<'a>(
         loop {
             if !options.carried.is_empty() {
                 if sources.has_pipe() {
-                    return Err(CliError::message(
+                    return Err(Error::message(
                         "carrying data over reads the files again, so it cannot use a pipe: save the input to a file",
                     ));
                 }
@@ -329,13 +329,8 @@ async fn complete(
     let mut plan = decided.plan;
     cx.notes(&decided.notes);
 
-    let rehearsal = rehearsal::prepare(
-        decided.rehearsal,
-        &mut plan,
-        Submitter::new(cx, options),
-        notes.cluster,
-    )
-    .await?;
+    let rehearsal =
+        rehearsal::prepare(decided.rehearsal, &mut plan, Submitter::new(cx, options)).await?;
     if decided.has_changes {
         notes.carried.retain(|line| !plan.data.contains(line));
         let lines = notes

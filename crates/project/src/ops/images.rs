@@ -10,7 +10,7 @@ use shoal_api_types::{
 use shoal_types::{image::tag_of, object::project::Action};
 
 use crate::{
-    error::{CliError, Result},
+    error::{Error, Result},
     model::{
         desired::Desired, existing::Existing, history::History, notes::Notes, options::Options,
         pre_start, stack::Stack,
@@ -29,7 +29,7 @@ use crate::{
 
 /// Lets the leader compare the images of `stack` with their registries.
 pub async fn look_up(api: &Client, stack: &str) -> Result<Vec<ImageStatus>> {
-Ok(api.stack_images(stack).await?)
+    Ok(api.stack_images(stack).await?)
 }
 
 pub fn describe(image: &ImageStatus) -> String {
@@ -53,7 +53,7 @@ pub async fn newest(cx: &Context, name: &str, keys: &[String]) -> Result<Images>
     let stack = Stack(name);
     let (all, history) = tokio::try_join!(look_up(cx, name), History::read(cx, &stack))?;
     if all.is_empty() {
-        return Err(CliError::message(format!(
+        return Err(Error::message(format!(
             "project {name} is not deployed on {}: run shoal deploy",
             cx.endpoint()
         )));
@@ -99,7 +99,7 @@ fn select(
             .iter_mut()
             .find(|status| status.service == name)
             .ok_or_else(|| {
-                CliError::message(format!(
+                Error::message(format!(
                     "project {} has no service {key:?}. List them with: shoal project outdated",
                     stack.0
                 ))
@@ -191,9 +191,8 @@ pub async fn plan(
     let proposed = super::deploy::propose(cx, prepared, &options, consent)
         .boxed_local()
         .await?;
-    proposed.map_err(|_| {
-        CliError::NeedsFiles("carrying data over needs the project's files".to_owned())
-    })
+    proposed
+        .map_err(|_| Error::NeedsFiles("carrying data over needs the project's files".to_owned()))
 }
 
 /// Asks whether the leader would accept the update, and which data it can save before that.
@@ -215,7 +214,7 @@ async fn check(
 
     let verdict = cx.check_deployment(&request).await?;
     match verdict.problems.first() {
-        Some(problem) => Err(CliError::message(format!(
+        Some(problem) => Err(Error::message(format!(
             "{}: {}. Nothing was changed",
             problem.name, problem.message
         ))),

@@ -3,7 +3,7 @@
 use shoal_api_types::wire::MaintenanceSpec;
 
 use crate::{
-    error::{CliError, Result},
+    error::{Error, Result},
     run::context::Context,
     text::printable,
 };
@@ -20,7 +20,7 @@ pub async fn set(cx: &Context, name: &str, spec: Option<MaintenanceSpec>) -> Res
         cx.note(format!("WARNING: {}", printable::one_line(warning)));
     }
     if !changed.unconfirmed.is_empty() {
-        return Err(CliError::message(format!(
+        return Err(Error::message(format!(
             "the change is stored, but the routers on these nodes may still answer as before: {}\n\
              Check them with shoal node ls, and run this command again.",
             printable::one_line(&changed.unconfirmed.join(", "))

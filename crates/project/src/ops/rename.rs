@@ -4,7 +4,7 @@
 
 use shoal_api_types::{
     client::{Client, Filters},
-    wire::{DeployedService, DeploymentCheck,  Map, NodeState, Variable},
+    wire::{DeployedService, DeploymentCheck, Map, NodeState, Variable},
 };
 use shoal_compose::Loaded;
 use shoal_types::{
@@ -15,11 +15,10 @@ use shoal_types::{
 
 use super::adopt;
 use crate::{
-    error::{CliError, Result},
+    error::{Error, Result},
     model::{
         hazard::Hazard,
         held,
-        
         spec::{is_shipped, mounts},
         stack::{Stack, check_new_name},
         survey::{Survey, check_unchanged},
@@ -58,7 +57,6 @@ pub struct Rename<'a> {
     pub hazards: Vec<Hazard>,
     request: Request<'a>,
     facts: Facts,
-    /// Those of the old and the new name.
 }
 
 /// Returns `None` if the project is not deployed. Fails if anything would be lost or refused.
@@ -217,18 +215,18 @@ async fn perform(
 async fn check_names(api: &Client, old: &str, new: &str) -> Result {
     check_new_name(new)?;
     if old.eq_ignore_ascii_case(new) {
-        return Err(CliError::message(format!(
+        return Err(Error::message(format!(
             "the project is already called {old}: pass its former name with --project-name"
         )));
     }
     if !api.whoami().await?.stack.is_empty() {
-        return Err(CliError::message(
+        return Err(Error::message(
             "a rename needs an administrator, not a stack's token",
         ));
     }
     for name in [old, new] {
         if expiry::is_fork(api, name).await {
-            return Err(CliError::message(format!(
+            return Err(Error::message(format!(
                 "{name} is a fork, which cannot take part in a rename: remove it, or use another name"
             )));
         }
@@ -236,7 +234,7 @@ async fn check_names(api: &Client, old: &str, new: &str) -> Result {
 
     for name in [old, new] {
         if let Some(source) = followed_source(api, name).await? {
-            return Err(CliError::message(format!(
+            return Err(Error::message(format!(
                 "{name} follows {source}: run shoal project -p {name} unfollow first, and follow again after the rename"
             )));
         }
@@ -279,7 +277,7 @@ async fn describe(
     if obstacles.is_empty() {
         return Ok((facts.lines(&names), hazards));
     }
-    Err(CliError::message(format!(
+    Err(Error::message(format!(
         "cannot rename {}:\n  {}\nNothing was changed.",
         request.old,
         Vec::from_iter(obstacles).join("\n  ")
@@ -388,7 +386,7 @@ async fn copy_project_files(cx: &Context, facts: &Facts) -> Result<Map> {
             // The initial content of a filled volume is no longer needed.
             Err(error) if error.is_not_found() && is_seed => {}
             Err(error) if error.is_not_found() => {
-                return Err(CliError::message(format!(
+                return Err(Error::message(format!(
                     "this manager lacks the files for {}: use another manager, or run shoal deploy first",
                     mount.target
                 )));

@@ -9,7 +9,7 @@ use shoal_types::object::project::{Action, Activity, Remedy};
 
 use super::rename;
 use crate::{
-    error::{CliError, Result},
+    error::{Error, Result},
     model::{
         event::{Channel, Fraction, ProgressLines},
         hazard::Hazard,
@@ -41,13 +41,11 @@ pub struct Restore {
 
 pub async fn plan(cx: &Context, name: &str, mut request: ProjectRestoreRequest) -> Result<Restore> {
     request.user = cx.caller.user();
-    let plan = cx
-        .restore_project(name, &request, true)
-        .await?;
+    let plan = cx.restore_project(name, &request, true).await?;
     let hazards = match &plan.hazards {
         Some(found) => found.iter().map(Hazard::from).collect(),
         None if request.data_only => {
-            return Err(CliError::message(
+            return Err(Error::message(
                 "restoring only the data needs release 0.7.0 on the managers: upgrade them",
             ));
         }
@@ -144,7 +142,7 @@ async fn until_working(
     )
     .await?;
     if !problems.is_empty() {
-        return Err(CliError::message(format!(
+        return Err(Error::message(format!(
             "{name} was restored, but it is not ready:\n  {}",
             problems.join("\n  ")
         )));
@@ -194,14 +192,13 @@ async fn end_rename(cx: &Context, name: &str, consent: &Safety) -> Result {
         new: &other,
         is_undo: true,
         with_registry_auth: false,
-        load: &|_, _| Err(CliError::message("an undo has no files")),
+        load: &|_, _| Err(Error::message("an undo has no files")),
     };
     match Box::pin(rename::plan(cx, request)).await? {
         Some(undo) => Box::pin(rename::apply(cx, undo, consent)).await,
         None => Ok(()),
     }
 }
-
 
 /// Returns the status of the restore `id` when it has ended.
 async fn wait(
@@ -213,7 +210,7 @@ async fn wait(
     Wait::unlimited(cx).until(async |_| {
         let status = cx.project_restore_status(name).await?;
         if status.id != id {
-            return Err(CliError::message(format!(
+            return Err(Error::message(format!(
                 "the result is unknown, because another restore of {name} has started"
             )));
         }
@@ -253,7 +250,7 @@ pub fn check(name: &str, status: &ProjectRestoreStatus) -> Result {
     } else {
         format!("{name} keeps its data and services")
     };
-    Err(CliError::message(format!(
+    Err(Error::message(format!(
         "the restore of point {point} has failed: {error}\n{result}"
     )))
 }

@@ -7,7 +7,7 @@ use shoal_api_types::{
 use shoal_types::object::project::Action;
 
 use crate::{
-    error::{CliError, Result},
+    error::{Error, Result},
     model::{held, options::Options, stack::Stack, survey::Survey},
     plan::{
         adjust,
@@ -52,7 +52,7 @@ pub async fn plan(
         && history.unfinished.is_none()
         && plan.lines().is_empty()
     {
-        return Err(CliError::message(format!(
+        return Err(Error::message(format!(
             "with the current variables, deployment {} is the same as the running one. Give --rollback the number of an earlier one from: shoal project -p {name} history",
             record.number
         )));
@@ -106,7 +106,7 @@ async fn replace_removed_files(api: &Client, spec: &mut ServiceSpec) -> Result<V
             }
             let (noun, name) = (kind.singular(), file.source().to_owned());
             let current = api.data_object(kind, &name).await.map_err(|error| {
-                CliError::from(error).wrap(
+                Error::from(error).wrap(
                     format!("failed to find the {noun} {name} of that deployment: "),
                     "",
                 )

@@ -10,7 +10,7 @@ use shoal_api_types::{
 
 use super::restore::DEFAULT_TIMEOUT;
 use crate::{
-    error::{CliError, Result},
+    error::{Error, Result},
     model::{
         event::Channel,
         hazard::Kind,
@@ -52,7 +52,7 @@ pub async fn check_restore(
         let problems = ready::until_running(cx, &ids, false, timeout, &mut *board).await?;
         if !problems.is_empty() {
             let lines = problems.join("\n  ");
-            return Err(CliError::message(format!(
+            return Err(Error::message(format!(
                 "its services are not ready:\n  {lines}"
             )));
         }

@@ -5,7 +5,7 @@ use shoal_types::object::project::Action;
 
 use super::recipe;
 use crate::{
-    error::{CliError, Result},
+    error::{Error, Result},
     model::{
         held::{self, Cause},
         pre_start,
@@ -68,7 +68,7 @@ fn restart(survey: &Survey, names: &[String]) -> Result<Plan> {
         match restart_obstacle(old, is_named) {
             _ if is_named && !names.contains(name) => {}
             Some(why) if is_named => {
-                return Err(CliError::message(format!(
+                return Err(Error::message(format!(
                     "cannot restart {short}, which is {why}"
                 )));
             }
@@ -88,7 +88,7 @@ fn restart(survey: &Survey, names: &[String]) -> Result<Plan> {
     if plan.steps.is_empty() {
         plan.notes
             .push("the project has no service to restart".to_owned());
-        return Err(CliError::message(plan.notes.join("\n")));
+        return Err(Error::message(plan.notes.join("\n")));
     }
     Ok(plan)
 }
@@ -114,7 +114,7 @@ fn scale(survey: &Survey, counts: &[(String, u64)]) -> Result<Plan> {
     let (mut plan, mut waits) = (Plan::default(), Vec::new());
     for (name, count) in counts {
         let short = survey.stack().short_name(name);
-        let refusal = |why: &str| CliError::message(format!("cannot scale {short}: {why}"));
+        let refusal = |why: &str| Error::message(format!("cannot scale {short}: {why}"));
         let old = survey
             .existing
             .service(name)
@@ -189,7 +189,6 @@ fn scale_obstacle(service: &Service, count: u64) -> Option<&'static str> {
 /// Stops each service after those that depend on it. Commands that have ended stay as they are,
 /// because the start would run them again.
 fn stop(survey: &Survey) -> Result<Plan> {
-
     let wait = |service: &Service| Step::AwaitSurplus {
         id: service.id.clone(),
         keeps_tasks: false,
@@ -200,7 +199,7 @@ fn stop(survey: &Survey) -> Result<Plan> {
         let name = &old.spec.name;
 
         if old.spec.runs_when_updated() && has_task(survey, old) {
-            return Err(CliError::message(format!(
+            return Err(Error::message(format!(
                 "the job {name} is running: wait for it, or end it with shoal service rm {name}"
             )));
         }
@@ -223,7 +222,7 @@ fn stop(survey: &Survey) -> Result<Plan> {
     }
 
     if stopping.is_empty() {
-        return Err(CliError::message("the project has no service to stop"));
+        return Err(Error::message("the project has no service to stop"));
     }
     plan.steps.extend(stopping.into_iter().map(wait));
     Ok(plan)

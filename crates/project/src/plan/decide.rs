@@ -17,7 +17,7 @@ use super::{
     steps::{self, Mode},
 };
 use crate::{
-    error::{CliError, Result},
+    error::{Error, Result},
     model::{
         desired::Desired,
         existing::Existing,
@@ -35,7 +35,6 @@ use crate::{
     },
     translate::{build_inputs::Doubts, migration_record, platforms::Architectures, route_order},
 };
-
 
 /// What a release needs to know about the origin of its objects.
 #[derive(Default)]
@@ -213,9 +212,9 @@ pub(crate) fn decide(prepared: &Prepared, options: &Options, safety: &Safety) ->
         }
         hazard.carry.take_if(|entry| {
             options
-                    .carried
-                    .iter()
-                    .any(|other| other.alias == entry.alias)
+                .carried
+                .iter()
+                .any(|other| other.alias == entry.alias)
         });
     }
     migrated::check(options, &desired, existing, &mut hazards)?;
@@ -365,13 +364,13 @@ fn carry_all(hazards: &[Hazard], safety: &Safety) -> Result<Vec<DataEntry>> {
                     .iter()
                     .any(|entry| entry.source.starts_with('/')) =>
         {
-            Err(CliError::message(format!(
+            Err(Error::message(format!(
                 "cannot carry the data over: {}. Nothing was deployed\n\
              --carry-data does not apply to a host path. To keep its data, mount that path again",
                 hazard.text
             )))
         }
-        Some(hazard) if carried.is_empty() => Err(CliError::message(format!(
+        Some(hazard) if carried.is_empty() => Err(Error::message(format!(
             "cannot carry the data over: {}. Nothing was deployed\n\
              --carry-data needs an ordinary volume in place of the old one, at the same path and in all services. \
              If the new volume already has files, remove it or choose another name. Copy other data with shoal volume export and import",
@@ -393,7 +392,7 @@ pub(crate) fn check_not_too_late(storage: &Storage, desired: &Desired) -> Result
         .detached()
         .find(|entry| !entry.is_accepted && !is_mounted(&entry.source))
     {
-        Some(entry) => Err(CliError::message(format!(
+        Some(entry) => Err(Error::message(format!(
             "an earlier deployment has already detached {}, so there is nothing to carry over. Return to that data first, with shoal deploy --rollback",
             entry.source
         ))),

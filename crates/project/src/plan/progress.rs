@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use shoal_api_types::wire::{Service, Task, TaskState, UpdateState};
 
 use crate::{
-    error::{CliError, Result},
+    error::{Error, Result},
     model::event::Fraction,
     text::{
         human::{self, task_error},
@@ -163,7 +163,7 @@ pub fn view(
     } else if mode.is_job() {
         job(service, tasks)
     } else {
-        return Err(CliError::message("unrecognized service mode"));
+        return Err(Error::message("unrecognized service mode"));
     };
     let failed = tasks.iter().filter(|task| {
         matches!(state(task), FAILED | REJECTED) || (state(task) == COMPLETE && !view.is_job)

@@ -15,7 +15,7 @@ use shoal_types::{
 };
 
 use crate::{
-    error::{CliError, Result},
+    error::{Error, Result},
     model::{
         changes,
         desired::{Desired, DesiredService},
@@ -147,7 +147,7 @@ impl Provenance {
                 .as_ref()
                 .and_then(|earlier| sources.lacks(earlier, target))
             {
-                return Err(CliError::message(format!(
+                return Err(Error::message(format!(
                     "{name} would lose {lost}, which Git ignores; nothing was deployed. Commit each file, or deploy by hand once without it. Store a secret with shoal project follow --store PATH"
                 )));
             }

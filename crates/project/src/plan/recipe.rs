@@ -9,7 +9,7 @@ use shoal_image_name::reference::Reference;
 use shoal_types::image::{digest_of, tag_of};
 
 use crate::{
-    error::{CliError, Result},
+    error::{Error, Result},
     model::{
         desired::{Dependency, Desired},
         existing::Existing,
@@ -210,7 +210,7 @@ pub(crate) fn check_same_digests(
         if let Some(new) =
             added.find(|new| tag_of(new.image()) == tag && new.image() != spec.image())
         {
-            return Err(CliError::message(format!(
+            return Err(Error::message(format!(
                 "{} would run another digest of {tag} than {}, whose digest a deploy token has chosen. To give both the newest, run shoal deploy --pull",
                 new.name, spec.name
             )));

@@ -5,7 +5,7 @@ use shoal_compose::rehearse::Settings;
 use shoal_types::spec::ContainerOptions;
 
 use crate::{
-    error::{CliError, Result},
+    error::{Error, Result},
     model::{
         changes,
         desired::Desired,
@@ -55,7 +55,7 @@ impl Rehearsal {
             let has_data = storage.volumes.is_some()
                 && mounts.any(|mount| mount.kind == "volume" && storage.has_files(&mount.source));
             if has_data || self == Self::Only {
-                return Err(CliError::message(
+                return Err(Error::message(
                     "cannot rehearse: the project is not deployed, so there is nothing to copy. Deploy it once with --no-rehearse",
                 ));
             }
@@ -88,14 +88,14 @@ impl Rehearsal {
         }
 
         if !existing.stopped.is_empty() {
-            return Err(CliError::message(
+            return Err(Error::message(
                 "cannot rehearse: the project is stopped. Run shoal project start first, or pass --no-rehearse",
             ));
         }
 
         let settings = serde_json::from_str(label.map_or("{}", String::as_str));
         settings.map(Decision::Rehearse).map_err(|error| {
-            CliError::message(format!(
+            Error::message(format!(
                 "invalid label {REHEARSE_LABEL}: {error}. Remove it, and set {KEY}"
             ))
         })

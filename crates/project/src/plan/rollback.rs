@@ -8,7 +8,7 @@ use shoal_api_types::{
 };
 
 use crate::{
-    error::{CliError, Result},
+    error::{Error, Result},
     model::{
         changes,
         desired::{Desired, DesiredService},
@@ -22,11 +22,7 @@ use crate::{
 };
 
 /// Returns the steps, and the names of the record's services in the order of those steps.
-pub fn plan(
-    record: &Record,
-    history: &History,
-    now: &Snapshot,
-) -> Result<(Plan, Vec<String>)> {
+pub fn plan(record: &Record, history: &History, now: &Snapshot) -> Result<(Plan, Vec<String>)> {
     let services = record.services.iter().map(|spec| DesiredService {
         spec: spec.clone(),
         ..DesiredService::default()
@@ -75,7 +71,7 @@ pub fn plan(
         }
         if let Some(old) = old {
             if let Some(reason) = edits::mark(&mut spec, mounts(&old.spec)) {
-                return Err(CliError::message(reason));
+                return Err(Error::message(reason));
             }
 
             spec.task_template.force_update = old.spec.task_template.force_update;

@@ -3,7 +3,7 @@
 use shoal_api_types::wire::DataEntry;
 
 use crate::{
-    error::{CliError, Result},
+    error::{Error, Result},
     model::{
         hazard::{Hazard, Kind, is_unmounted},
         places::Storage,
@@ -60,7 +60,7 @@ impl Safety {
         } else {
             ""
         };
-        Err(CliError::message(format!(
+        Err(Error::message(format!(
             "Nothing was changed, because the plan has hazards.{carry}\nIf you intend what the hazards describe, add: {}",
             flags.join(" ")
         )))

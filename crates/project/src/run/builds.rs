@@ -4,7 +4,7 @@ use std::{path::PathBuf, rc::Rc};
 
 use super::{build_recipe::Recipe, context::Context};
 use crate::{
-    error::{CliError, Result},
+    error::{Error, Result},
     model::{build::CONNECTIONS, desired::Desired, reference, spec::IMAGE, stack::Stack},
     plan::provenance::Provenance,
     translate::{build_inputs::Doubts, builds::Request},
@@ -46,13 +46,13 @@ pub(crate) async fn build(
         let result = cx.caller.build(cx, request.args.clone()).await;
         let (id, inputs) = result.map_err(|error| {
             let after = format!("\nfailed to build the image of {name}; nothing was deployed");
-            let hint = cx.caller.job().filter(|_| matches!(error, CliError::Stopped { .. })).map_or("", |_| "\nA private base image needs shoal project login. To use the leader's copy of one, follow with --allow image=REPOSITORY");
+            let hint = cx.caller.job().filter(|_| matches!(error, Error::Stopped { .. })).map_or("", |_| "\nA private base image needs shoal project login. To use the leader's copy of one, follow with --allow image=REPOSITORY");
             error.wrap("", after + hint)
         })?;
         doubts.add(&request.args, &*inputs);
         recipe.inputs.get_or_init(|| inputs);
         let digest = id.parse().map_err(|_| {
-            CliError::message(format!("the build of {name} returned no valid image ID"))
+            Error::message(format!("the build of {name} returned no valid image ID"))
         })?;
         let tag = tagged(&request.image)?;
         let pinned = tag.clone().with_digest(digest).familiar();

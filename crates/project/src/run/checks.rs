@@ -13,7 +13,7 @@ use tokio::time::Instant;
 
 use super::{context::Context, retry::retry, wait::Wait, watch::last_lines};
 use crate::{
-    error::{CliError, Result, ServiceFailure},
+    error::{Error, Result, ServiceFailure},
     model::{event::Channel, hazard::Hazard, history::History, options::OnLoss, stack::Stack},
     plan::{
         evidence::{self, Evidence},
@@ -76,7 +76,10 @@ impl<'a> Checker<'a> {
     }
 
     async fn send(&self, request: ChecksRequest) -> Result<Checks> {
-        retry(self.cx, async |_| Ok(self.cx.check_stack(self.stack, &request).await?)).await
+        retry(self.cx, async |_| {
+            Ok(self.cx.check_stack(self.stack, &request).await?)
+        })
+        .await
     }
 
     /// Brings the cluster's memory up to date, and notes what is already lost.
@@ -229,21 +232,21 @@ impl<'a> Checker<'a> {
 
         if lost.is_empty() {
             return match unanswered.filter(|names| is_strict && !names.is_empty()) {
-                Some(names) => Err(CliError::Message(evidence::unseen(self.stack, &names))),
+                Some(names) => Err(Error::Message(evidence::unseen(self.stack, &names))),
                 None => Ok(()),
             };
         }
 
         let text = evidence::remaining(self.stack, lost, self.way_back.as_deref());
         if is_strict {
-            return Err(CliError::Message(text));
+            return Err(Error::Message(text));
         }
         self.cx.note(format!("WARNING: {text}"));
         Ok(())
     }
 
     /// Returns the error for `lost`, with the output of the task that is most likely its cause.
-    pub(crate) async fn failure(&self, lost: &[LostFact]) -> CliError {
+    pub(crate) async fn failure(&self, lost: &[LostFact]) -> Error {
         let first = lost.first().cloned().unwrap_or_default();
         let mut details = match self.cx.task(&first.task).await {
             Ok(task) => last_lines(self.cx, &task).await,
@@ -259,7 +262,7 @@ impl<'a> Checker<'a> {
             evidence::flags(lost),
         ]);
 
-        CliError::Service(Box::new(ServiceFailure {
+        Error::Service(Box::new(ServiceFailure {
             service: first.service,
             cause: format!("it {}", one_line(&first.message)),
             task: Some(first.task),

@@ -10,7 +10,7 @@ use shoal_types::Timestamp;
 
 use super::{context::Context, converge, retry::concurrently, watch::last_lines};
 use crate::{
-    error::{CliError, Result, ServiceFailure},
+    error::{Error, Result, ServiceFailure},
     model::{desired::Desired, existing::Existing, spec, stack::Stack, step::Operation},
     plan::completed::have_succeeded,
     translate::one_shot::{restarts_automatically, serves},
@@ -50,7 +50,7 @@ pub(crate) async fn since(
             // A command that is still running must not be stopped halfway.
             match converge::wait(cx, name, true, Operation::Completion).await {
                 Ok(()) => drop(names.insert(name.clone())),
-                Err(CliError::Message(_)) => check_not_failed(cx, old, time).await?,
+                Err(Error::Message(_)) => check_not_failed(cx, old, time).await?,
                 Err(error) => return Err(error),
             }
         }
@@ -77,7 +77,7 @@ pub(crate) async fn check_not_failed(cx: &Context, service: &Service, time: Time
                 .iter()
                 .any(|own| (1..128).contains(&own.exit_code))
         {
-            return Err(CliError::Service(Box::new(ServiceFailure {
+            return Err(Error::Service(Box::new(ServiceFailure {
                 service: service.spec.name.clone(),
                 details: last_lines(cx, &task).await,
                 cause: task.status.err,

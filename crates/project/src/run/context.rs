@@ -7,7 +7,7 @@ use shoal_api_types::{client::Client, wire::ServiceSpec};
 use shoal_types::unattended::Job;
 
 use crate::{
-    error::{CliError, Result},
+    error::{Error, Result},
     model::{
         build::{BuildInputs, BuildSpec},
         event::{Channel, Event, ProgressLines, Reporter, Silent},
@@ -15,7 +15,7 @@ use crate::{
 };
 
 /// Resolves to the error with which the operation ends.
-pub type Cancellation = LocalBoxFuture<'static, CliError>;
+pub type Cancellation = LocalBoxFuture<'static, Error>;
 /// The ID of an image, and the files that it was made from.
 pub type Built = (String, Arc<dyn BuildInputs>);
 
@@ -40,7 +40,7 @@ pub trait Caller {
         _api: &'a Client,
         _spec: BuildSpec,
     ) -> LocalBoxFuture<'a, Result<Built>> {
-        async { Err(CliError::message("this program cannot build images")) }.boxed_local()
+        async { Err(Error::message("this program cannot build images")) }.boxed_local()
     }
 
     /// Announces a call of [`Self::build`], whose connection can open in the meantime.

@@ -13,7 +13,7 @@ use tokio::time::Instant;
 
 use super::{context::Context, wait::Wait};
 use crate::{
-    error::{CliError, Result},
+    error::{Error, Result},
     model::{
         event::{Channel, ProgressLines},
         step::Operation,
@@ -170,7 +170,7 @@ async fn converge(
                 let why = constraints.map(|list| format!(" the constraints ({list})"));
                 return board.message(&format!("{message}{}", why.unwrap_or_default())).map(Some);
             }
-            Status::Failed(why) => return Err(CliError::message(why)),
+            Status::Failed(why) => return Err(Error::message(why)),
             Status::Aborted(why) => {
                 let reason = last_failure(cx, &inspected.id).await?;
                 let hint = if status.state == UpdateState::Paused {
@@ -180,7 +180,7 @@ async fn converge(
                 } else {
                     String::new()
                 };
-                return Err(CliError::message(format!("{why}{reason}{hint}")));
+                return Err(Error::message(format!("{why}{reason}{hint}")));
             }
         }
         Ok(None)

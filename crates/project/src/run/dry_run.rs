@@ -9,7 +9,7 @@ use shoal_compose::{Loaded, Project};
 
 use super::retry::concurrently;
 use crate::{
-    error::{CliError, Result},
+    error::{Error, Result},
     model::{
         desired::Desired,
         existing::{Existing, Replaced},
@@ -188,11 +188,10 @@ fn key(project: &Project, stack: &Stack<'_>, kind: &str, name: &str) -> String {
     }
 }
 
-
 /// Fails if the daemon is Docker, which would store the labels of protection without any effect.
 pub async fn require_protection(api: &Client) -> Result {
     match api.check_deployment(&DeploymentCheck::default()).await {
-        Err(error) if matches!(error.status(), Some(404 | 405 | 501)) => Err(CliError::message(
+        Err(error) if matches!(error.status(), Some(404 | 405 | 501)) => Err(Error::message(
             "the daemon does not support protected volumes, which need Shoal",
         )),
         verdict => Ok(verdict.map(drop)?),

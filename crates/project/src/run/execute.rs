@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use crate::{
-    error::{CliError, Result},
+    error::{Error, Result},
     model::step::{Plan, Step},
 };
 
@@ -41,7 +41,7 @@ impl Plan {
         if failed.is_empty() {
             Ok(())
         } else {
-            Err(CliError::SAID)
+            Err(Error::Reported)
         }
     }
 }

@@ -8,7 +8,7 @@ use tokio::time::Instant;
 
 use super::{context::Context, retry::retry, wait::Wait};
 use crate::{
-    error::{CliError, Result, },
+    error::{Error, Result},
     text::{
         human::{self, plural},
         printable,
@@ -90,9 +90,7 @@ async fn start(cx: &Context, name: &str, request: &ForkRequest) -> Result {
         .until(async |is_late| {
             let result = retry(cx, async |is_repeated| {
                 if !(is_repeated && cx.fork_status(name).await.is_ok_and(is_started)) {
-                    creator
-                        .create_fork(name, request, false)
-                        .await?;
+                    creator.create_fork(name, request, false).await?;
                 }
                 Ok(())
             });
@@ -110,7 +108,7 @@ pub async fn read(cx: &Context, name: &str) -> Result<ForkStatus> {
     if status.error.is_empty() {
         return Ok(status);
     }
-    Err(CliError::message(format!(
+    Err(Error::message(format!(
         "failed to copy {} as {name}: {}",
         status.source,
         printable::one_line(&status.error)

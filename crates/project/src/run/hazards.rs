@@ -65,7 +65,7 @@ pub async fn answer(
                 match api
                     .image_traits(spec.image(), auth.as_deref())
                     .await
-                    .map_err(crate::error::CliError::from)
+                    .map_err(crate::error::Error::from)
                 {
                     Err(error)
                         if api.caller.job().is_some()
@@ -107,7 +107,7 @@ pub async fn answer(
 /// could hide a hazard.
 pub async fn usage(api: &Context, stack: &str) -> Result<Vec<ServiceChecks>> {
     retry(api, async |_| {
-Ok(api.check_stack(stack, &Default::default()).await?.services)
+        Ok(api.check_stack(stack, &Default::default()).await?.services)
     })
     .await
 }

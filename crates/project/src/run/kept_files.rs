@@ -8,7 +8,7 @@ use shoal_types::{TaskCause, project_files::PATH_LABEL};
 
 use super::context::Context;
 use crate::{
-    error::{CliError, Result},
+    error::{Error, Result},
     model::{
         spec::mounts,
         stack::Stack,
@@ -41,7 +41,7 @@ pub(crate) async fn check(
         return Ok(());
     };
     let name = cx.service(&task.service_id, false).await?.spec.name;
-    Err(CliError::message(format!(
+    Err(Error::message(format!(
         "{name} runs, but without some of the deployed files, because it had changed them too. To \
          choose a version, give the path the setting keep or replace under x-shoal-mounts, and deploy again"
     )))

@@ -11,16 +11,12 @@ use shoal_types::{object::project::Action, unattended::Outcome};
 use tokio::time::{sleep, timeout};
 
 use super::{
-    
     context::Context,
     queue::{LeaseObserver, POLL},
     retry::retry,
     wait::Wait,
 };
-use crate::{
-    error::{CliError, Result},
-    
-};
+use crate::error::{Error, Result};
 
 const RENEWAL: Duration = Duration::from_secs(3);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
@@ -39,10 +35,7 @@ pub struct Lease {
 
 impl Lease {
     /// Fails if a deployment is running. Waits for the lease of a killed client to expire.
-    pub(crate) async fn acquire(
-        cx: &Context,
-        mut spec: LeaseSpec,
-    ) -> Result<Self> {
+    pub(crate) async fn acquire(cx: &Context, mut spec: LeaseSpec) -> Result<Self> {
         spec.user = cx.caller.user();
         let id = create(cx, &spec).await?;
 
@@ -61,7 +54,7 @@ impl Lease {
     }
 
     /// Renews the lease, and returns only if it was lost.
-    pub(super) async fn hold(&self) -> CliError {
+    pub(super) async fn hold(&self) -> Error {
         loop {
             sleep(RENEWAL).await;
             // After any other error, the next renewal shows whether the lease has survived.
@@ -70,7 +63,7 @@ impl Lease {
                 && self.is_held()
             {
                 let message = "the deployment has lost its lease: another deployment took over, or the stack was removed";
-                return CliError::message(message).with_outcome(Outcome::Transient);
+                return Error::message(message).with_outcome(Outcome::Transient);
             }
         }
     }
@@ -119,8 +112,7 @@ pub async fn with_leases(
     let run = async {
         for spec in specs {
             let cx = cx.for_stack(&spec.name);
-            let next =
-                while_held(&leases, Lease::acquire(&cx, spec).boxed_local()).await?;
+            let next = while_held(&leases, Lease::acquire(&cx, spec).boxed_local()).await?;
             leases.push(next);
         }
         while_held(&leases, work(&leases).boxed_local()).await
@@ -162,11 +154,10 @@ async fn create(cx: &Context, spec: &LeaseSpec) -> Result<String> {
         if Action::parse(action).is_none_or(Action::is_recorded) {
             observer.is_free(cx, &lease, name)?;
         } else if is_late {
-            return Err(CliError::Overtaken(format!("the {action} of {name} by {holder} is still running; try again when it has ended")));
+            return Err(Error::Overtaken(format!("the {action} of {name} by {holder} is still running; try again when it has ended")));
         } else if !std::mem::replace(&mut is_queued, true) {
             cx.note(format!("Waiting for the {action} of {name} by {holder} to end"));
         }
         Ok(None)
     }).await
 }
-

@@ -13,7 +13,7 @@ use shoal_image_name::digest::{Digest, HashingWriter};
 use tar::EntryType;
 use tokio::sync::mpsc;
 
-use crate::error::{CliError, Result};
+use crate::error::{Error, Result};
 
 /// The digest of each directory, file and link. Archives list them in no particular order.
 pub(super) struct Manifest(BTreeMap<PathBuf, Digest>);
@@ -34,7 +34,7 @@ impl Manifest {
         drop(sender);
 
         let parsed = parser.await.map_err(io::Error::other).flatten();
-        parsed.map_err(CliError::file("failed to read a volume's archive"))
+        parsed.map_err(Error::file("failed to read a volume's archive"))
     }
 
     fn parse(archive: impl Read) -> io::Result<Self> {

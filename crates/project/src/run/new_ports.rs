@@ -11,7 +11,7 @@ use shoal_types::behavior::FIRST_EPHEMERAL_PORT;
 
 use super::{context::Context, wait::Wait};
 use crate::{
-    error::{CliError, Result},
+    error::{Error, Result},
     model::step::{Plan, Step},
 };
 
@@ -71,7 +71,7 @@ pub(crate) async fn wait(cx: &Context, stack: &str, plan: &Plan) -> Result {
              shoal project -p {stack} check"
         )
     };
-    Err(CliError::message(format!(
+    Err(Error::message(format!(
         "{name} is deployed, but does not listen behind its published port{advice}"
     )))
 }

@@ -3,13 +3,13 @@
 use std::collections::BTreeSet;
 
 use shoal_api_types::{
-    client::{ DataKind, Filters},
+    client::{DataKind, Filters},
     wire::{Secret, Service},
 };
 
 use super::{context::Context, retry::concurrently};
 use crate::{
-    error::{CliError, Result},
+    error::{Error, Result},
     model::{desired::Desired, existing::Existing, stack::Stack},
     plan::conflicts,
 };
@@ -65,7 +65,9 @@ impl Deployment<'_> {
     async fn router_warning(&self) -> Option<String> {
         self.desired.routes().next()?;
         let error = self.cx.router().await.err()?;
-        (error.status() == Some(404)).then(|| "WARNING: the daemon does not support routes, so their labels have no effect".to_owned())
+        (error.status() == Some(404)).then(|| {
+            "WARNING: the daemon does not support routes, so their labels have no effect".to_owned()
+        })
     }
 
     /// Fails if the deployment would stop halfway.
@@ -86,7 +88,7 @@ impl Deployment<'_> {
             &existing.networks,
         ));
         let found = conflicts::find(&self.desired, existing, all_services);
-        CliError::all(found.into_iter().map(CliError::message).collect())
+        Error::all(found.into_iter().map(Error::message).collect())
     }
 
     fn check_data(&self, kind: DataKind, existing: &Existing) -> Result {
@@ -98,7 +100,7 @@ impl Deployment<'_> {
             let mut targets = BTreeSet::new();
             if let Some(file) = files.iter().find(|file| !targets.insert(&file.target)) {
                 let (service, kind, name) = (&service.spec.name, kind.singular(), &file.source);
-                return Err(CliError::message(format!(
+                return Err(Error::message(format!(
                     "service {service}: duplicate {kind} target for {name} not allowed"
                 )));
             }
@@ -108,7 +110,7 @@ impl Deployment<'_> {
         missing.retain(|name| existing.data(kind, name).is_none());
         let kind = kind.singular();
         match missing.first() {
-            Some(name) => Err(CliError::message(format!(
+            Some(name) => Err(Error::message(format!(
                 "{kind} {name:?} is declared as external, but could not be found. Create it before the stack is deployed: shoal {kind} create {name} FILE"
             ))),
             None => Ok(()),
@@ -137,12 +139,12 @@ impl Outside {
     fn check_networks(&self) -> Result {
         for (name, scope) in &self.network_scopes {
             let Some(scope) = scope else {
-                return Err(CliError::message(format!(
+                return Err(Error::message(format!(
                     "network {name:?} is declared as external, but could not be found. You need to create a swarm-scoped network before the stack is deployed: shoal network create --driver overlay {name}"
                 )));
             };
             if scope != "swarm" {
-                return Err(CliError::message(format!(
+                return Err(Error::message(format!(
                     "network {name:?} is declared as external, but it is not in the right scope: {scope:?} instead of \"swarm\"; remove it, and create it with --driver overlay"
                 )));
             }
@@ -150,4 +152,3 @@ impl Outside {
         Ok(())
     }
 }
-

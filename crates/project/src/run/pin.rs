@@ -8,7 +8,7 @@ use shoal_image_name::reference::Reference;
 use shoal_types::unattended::Outcome;
 
 use crate::{
-    error::{CliError, Result},
+    error::{Error, Result},
     model::{desired::Desired, existing::Existing},
 };
 
@@ -45,7 +45,7 @@ pub async fn pin_image(
     if !ask_registry {
         return None;
     }
-    let distribution = match api.distribution(image, auth).await.map_err(CliError::from) {
+    let distribution = match api.distribution(image, auth).await.map_err(Error::from) {
         Ok(distribution) => distribution,
         Err(error) => {
             // Other errors are normal for an image that is not in any registry.
@@ -87,15 +87,15 @@ pub async fn pin_image(
 }
 
 /// Returns the registry's error for an image that has got no digest.
-pub(super) async fn lookup_error(api: &Client, image: &str, auth: Option<&str>) -> CliError {
+pub(super) async fn lookup_error(api: &Client, image: &str, auth: Option<&str>) -> Error {
     match api.distribution(image, auth).await {
-        Ok(_) => CliError::message("the registry was unavailable"),
+        Ok(_) => Error::message("the registry was unavailable"),
         Err(error) => error.into(),
     }
 }
 
 /// Like [`lookup_error`], for an automatic update.
-pub(crate) async fn explain_unpinned(api: &Client, image: &str) -> CliError {
+pub(crate) async fn explain_unpinned(api: &Client, image: &str) -> Error {
     lookup_failure(image, lookup_error(api, image, None).await)
 }
 
@@ -121,16 +121,16 @@ pub(crate) async fn check_pullable(api: &Client, desired: &Desired, existing: &E
 }
 
 /// CI may still publish the image, and a login may be renewed, so the update is retried.
-fn lookup_failure(image: &str, error: CliError) -> CliError {
+fn lookup_failure(image: &str, error: Error) -> Error {
     let advice = match (&error, error.code()) {
-        (CliError::Refused { status: 400, .. }, _) => {
+        (Error::Refused { status: 400, .. }, _) => {
             return error.wrap(format!("invalid image {image}: "), "");
         }
         (_, Some(ErrorCode::ManifestUnknown)) => {
             "\nPublish that image, or push a commit that names another one".to_owned()
         }
         (
-            CliError::Refused {
+            Error::Refused {
                 status: 401..=404, ..
             },
             _,

@@ -18,7 +18,7 @@ use super::{
     uploads, variables,
 };
 use crate::{
-    error::{CliError, Result},
+    error::{Error, Result},
     model::{
         build::CONNECTIONS,
         desired::Desired,
@@ -81,7 +81,6 @@ pub(crate) async fn run(
         Facts {
             mut existing,
             mut architectures,
-            cluster,
             ..
         },
         FullSurvey {
@@ -135,8 +134,7 @@ pub(crate) async fn run(
         answers: &answers,
         prunes: options.prunes,
     };
-    let forecast =
-        groups::plan(&mut deployment, &existing, &mut loaded, forecaster).await?;
+    let forecast = groups::plan(&mut deployment, &existing, &mut loaded, forecaster).await?;
     subset::restrict(&mut deployment.desired, &existing, &selected);
     deployment.check(&existing, &outside, &survey.all_services)?;
 
@@ -238,11 +236,11 @@ pub(crate) async fn check_support(cx: &Context, stack: &Stack<'_>, desired: &Des
 
     match cx.stack_responses(stack.0).await {
         Ok(_) => Ok(()),
-        Err(error) if error.status() == Some(404) => Err(CliError::message(format!(
+        Err(error) if error.status() == Some(404) => Err(Error::message(format!(
             "the daemon does not support {PAGES} and {ROLLBACK}, which need Shoal"
         ))),
         Err(error) => {
-            Err(CliError::from(error).wrap(format!("cannot use {PAGES} or {ROLLBACK}: "), ""))
+            Err(Error::from(error).wrap(format!("cannot use {PAGES} or {ROLLBACK}: "), ""))
         }
     }
 }

@@ -9,7 +9,7 @@ use tokio::time::Instant;
 
 use super::{context::Context, wait::Wait};
 use crate::{
-    error::{CliError, Result},
+    error::{Error, Result},
     model::event::{Event, Reporter},
 };
 
@@ -24,7 +24,7 @@ pub async fn run<'a>(
     loop {
         until_idle(cx, stack, deadline).await?;
         match attempt().await {
-            Err(CliError::Overtaken(_) | CliError::Outdated) if Instant::now() < deadline => {
+            Err(Error::Overtaken(_) | Error::Outdated) if Instant::now() < deadline => {
                 cx.note("Another deployment started first, so the plan will be made again");
             }
             result => return result,
@@ -48,7 +48,7 @@ async fn until_idle(cx: &Context, stack: &str, deadline: Instant) -> Result {
             Holder::Alive | Holder::Silent => {}
         }
         if is_late {
-            return Err(CliError::message(format!(
+            return Err(Error::message(format!(
                 "{holder} is still deploying {stack}, and the time of --lock-wait is over; nothing was deployed"
             )));
         }
@@ -111,10 +111,10 @@ impl LeaseObserver {
                 )));
                 Ok(false)
             }
-            Holder::Alive if !lease.action.is_empty() => Err(CliError::Overtaken(format!(
+            Holder::Alive if !lease.action.is_empty() => Err(Error::Overtaken(format!(
                 "{holder} is running a {noun} of {stack} now; try again when that has ended"
             ))),
-            Holder::Alive => Err(CliError::Overtaken(format!(
+            Holder::Alive => Err(Error::Overtaken(format!(
                 "{holder} is deploying {stack} now; try again when that deployment has ended"
             ))),
         }

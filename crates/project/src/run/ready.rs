@@ -11,7 +11,7 @@ use tokio::time::Instant;
 
 use super::{context::Context, wait::Wait};
 use crate::{
-    error::{CliError, Result},
+    error::{Error, Result},
     model::{event::ProgressLines, held, stack::Stack},
     text::printable::one_line,
 };
@@ -89,7 +89,7 @@ pub(super) async fn until_started(cx: &Context, stack: &Stack<'_>, names: &[Stri
 pub(crate) async fn check_released(cx: &Context, stack: &Stack<'_>) -> Result {
     let services = super::survey::snapshot(cx, stack).await?.services;
     match services.iter().find(|own| held::is_held(&own.spec)) {
-        Some(own) => Err(CliError::message(format!(
+        Some(own) => Err(Error::message(format!(
             "{0} has not started: see shoal service ps {0}",
             own.spec.name
         ))),

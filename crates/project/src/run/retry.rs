@@ -6,7 +6,7 @@ use futures_util::{StreamExt as _, stream};
 use shoal_types::unattended::Outcome;
 
 use crate::{
-    error::{CliError, Result, is_transient},
+    error::{Error, Result, is_transient},
     model::event::{Event, Reporter},
 };
 
@@ -23,7 +23,7 @@ pub async fn retry<T>(
     loop {
         match (Box::pin(attempt(failures > 0)).await, DELAYS.get(failures)) {
             // An inner call has already given up.
-            (Err(error @ CliError::Stopped { .. }), _) => return Err(error),
+            (Err(error @ Error::Stopped { .. }), _) => return Err(error),
             (Err(error), None) if is_transient(&error) => {
                 return Err(error.with_outcome(Outcome::Transient));
             }

@@ -25,7 +25,7 @@ use super::{
     watch::Watch,
 };
 use crate::{
-    error::{CliError, Result, failed},
+    error::{Error, Result, failed},
     model::{
         changes,
         event::Channel,
@@ -228,7 +228,7 @@ impl<'a> Rollout<'a> {
         if problems.is_empty() {
             return ready::check_released(self.cx, self.stack).await;
         }
-        Err(CliError::message(format!(
+        Err(Error::message(format!(
             "{} is not ready:\n  {}",
             self.stack.0,
             problems.join("\n  ")
@@ -292,7 +292,7 @@ impl<'a> Rollout<'a> {
             && cx.data_object(kind, name).await?.id != *id
         {
             let message = format!("the {noun} {name} has changed since the plan was made");
-            return Err(CliError::Message(message));
+            return Err(Error::Message(message));
         }
         Ok(())
     }
@@ -301,7 +301,7 @@ impl<'a> Rollout<'a> {
         let created = self.cx.create_restore_point(self.stack.0, copies_all).await;
         let point = created.map_err(|error| {
             let advice = "\nTo deploy without one, set x-restore-points: none";
-            CliError::from(error).wrap("failed to take a restore point: ", advice)
+            Error::from(error).wrap("failed to take a restore point: ", advice)
         })?;
 
         for (volume, reason) in &point.missing {
@@ -394,7 +394,7 @@ impl<'a> Rollout<'a> {
         match update
             .query("rollback", "previous")
             .await
-            .map_err(CliError::from)
+            .map_err(Error::from)
         {
             // A conflict means that the cluster or an earlier attempt has started the rollback.
             Err(error) if !error.is_out_of_sequence() => {
@@ -501,7 +501,7 @@ impl<'a> Rollout<'a> {
     async fn job_failure(&self, name: &str) -> Result<Option<String>> {
         match self.wait(name, Operation::Completion).await {
             Ok(()) => Ok(None),
-            Err(CliError::Message(why)) => Ok(Some(why)),
+            Err(Error::Message(why)) => Ok(Some(why)),
             Err(error) => Err(error),
         }
     }

@@ -7,7 +7,7 @@ use shoal_api_types::{
 
 use super::wait::Wait;
 use crate::{
-    error::{CliError, Result},
+    error::{Error, Result},
     model::{held, stack::Stack},
 };
 
@@ -40,7 +40,7 @@ pub async fn until_ended(
         }
 
         if is_late && !tasks.is_empty() {
-            return Err(CliError::message(format!(
+            return Err(Error::message(format!(
                 "tasks of {stack} have not ended, and may still write to their volumes. Check their nodes with: shoal node ls"
             )));
         }

@@ -2,13 +2,13 @@
 
 use shoal_api_types::{
     client::Filters,
-    wire::{ Service, ServiceSpec},
+    wire::{Service, ServiceSpec},
 };
 use shoal_types::image::digest_of;
 
 use super::{context::Context, pin, retry::concurrently};
 use crate::{
-    error::{CliError, Result, failed},
+    error::{Error, Result, failed},
     model::{
         desired::Desired,
         existing::Existing,
@@ -51,7 +51,7 @@ impl<'a> Submitter<'a> {
                 return Ok(());
             }
             if service.version != old.version && service.spec != old.spec {
-                return Err(CliError::message(format!(
+                return Err(Error::message(format!(
                     "{name} has changed since the plan was made: run the command again"
                 )));
             }
@@ -167,9 +167,7 @@ impl<'a> Submitter<'a> {
         let warnings = if let Some(old) = old {
             self.cx
                 .line(format!("Updating service {name} (id: {})", old.id))?;
-            let update = self
-                .cx
-                .replace_service(old, spec);
+            let update = self.cx.replace_service(old, spec);
             let updated = update.registry_auth(auth.as_deref()).await;
             updated.map_err(failed("update", "service", name))?.warnings
         } else {

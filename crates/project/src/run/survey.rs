@@ -4,13 +4,13 @@ use futures_util::future::OptionFuture;
 use shoal_api_types::{
     client::{Client, ClientError, DataKind, Endpoint, Filters},
     convert::options,
-    wire::{DeploymentCheck,  DeploymentVerdict, Info, Node, SwarmVolume},
+    wire::{DeploymentCheck, DeploymentVerdict, Info, Node, SwarmVolume},
 };
 use shoal_types::{object::Deployer, release::Unsupported};
 
-use super::{ context::Context, retry::retry, variables};
+use super::{context::Context, retry::retry, variables};
 use crate::{
-    error::{CliError, Result},
+    error::{Error, Result},
     model::{
         event::{Event, Reporter as _},
         existing::{Cluster, Existing, Snapshot},
@@ -105,20 +105,20 @@ impl Manager {
 
         let info = info.map_err(|error| {
             let next = format!("\nshoal deploy needs a cluster. If you have none, {create}");
-            match CliError::from(error) {
+            match Error::from(error) {
                 error if matches!(endpoint, Endpoint::Unix(_)) => error.wrap("", next),
                 error => error,
             }
         })?;
         if !info.swarm.control_available {
-            return Err(CliError::message(format!(
+            return Err(Error::message(format!(
                 "{endpoint} is not a manager of a cluster. Select a cluster with shoal context use NAME, {create}, or run shoal swarm init"
             )));
         }
 
         let features = match features {
             Err(error) if matches!(error.status(), Some(404 | 405 | 501)) => {
-                return Err(CliError::message(format!(
+                return Err(Error::message(format!(
                     "{endpoint} runs Docker, which shoal deploy does not support: use shoal stack deploy, or move to Shoal with shoal migrate"
                 )));
             }
@@ -145,8 +145,9 @@ impl History {
     pub async fn read(api: &Client, stack: &Stack<'_>) -> Result<Self> {
         let deployments = api.deployments(stack.0).await?;
         // The manager that answers may be newer than its leader.
-        let activity = deployments.activity.ok_or(ClientError::from(Unsupported::Daemon))?;
-
+        let activity = deployments
+            .activity
+            .ok_or_else(|| ClientError::from(Unsupported::Daemon))?;
 
         let records = deployments.records.into_iter().map(|record| Record {
             id: record.id,

@@ -31,7 +31,7 @@ use super::{
     survey::snapshot,
 };
 use crate::{
-    error::{CliError, Result, is_transient},
+    error::{Error, Result, is_transient},
     model::{
         event::{Event, Reporter as _},
         existing::Snapshot,
@@ -75,10 +75,10 @@ pub(crate) struct Transaction<'a> {
 }
 
 /// An error, and the state in which it has left the stack.
-struct Failure(CliError, DeploymentOutcome);
+struct Failure(Error, DeploymentOutcome);
 
-impl From<CliError> for Failure {
-    fn from(error: CliError) -> Self {
+impl From<Error> for Failure {
+    fn from(error: Error) -> Self {
         Self(error, DeploymentOutcome::Unfinished)
     }
 }
@@ -332,10 +332,10 @@ impl Transaction<'_> {
             "The deployment failed. {result}{way_back}\nFix the error above, and run the same command again."
         );
         let failure = match error {
-            CliError::Service(cause) if cause.is_failed_pull() && cx.caller.job().is_some() => {
-                CliError::Service(cause).with_outcome(Outcome::Transient)
+            Error::Service(cause) if cause.is_failed_pull() && cx.caller.job().is_some() => {
+                Error::Service(cause).with_outcome(Outcome::Transient)
             }
-            _ => CliError::Message(message),
+            _ => Error::Message(message),
         };
         Err(Failure(failure, outcome))
     }

@@ -11,7 +11,7 @@ use shoal_image_name::digest::Digest;
 
 use super::{retry::concurrently, survey::FullSurvey};
 use crate::{
-    error::{CliError, Result},
+    error::{Error, Result},
     model::{desired::Desired, spec::mounts, stack::Stack},
     plan::provenance::Provenance,
     platform,
@@ -111,7 +111,7 @@ impl Uploads {
     /// Asks the manager which contents it has.
     pub async fn look_up(self, api: &Client, stack: &Stack<'_>) -> Result<Vec<Upload>> {
         let lookups = self.0.into_iter().map(async |(path, content)| {
-            let digest = content.digest().map_err(CliError::file("read"));
+            let digest = content.digest().map_err(Error::file("read"));
             let digest = digest.map_err(failed_upload(&path))?;
             let id = match api.project_files(stack.0, digest.as_str()).await {
                 Err(error) if error.is_not_found() => None,
@@ -161,7 +161,7 @@ impl Upload {
     }
 }
 
-fn failed_upload(path: &str) -> impl Fn(CliError) -> CliError {
+fn failed_upload(path: &str) -> impl Fn(Error) -> Error {
     move |error| error.wrap(format!("failed to send {path}: "), "; nothing was deployed")
 }
 
@@ -173,8 +173,8 @@ impl Content {
         stack: &str,
         digest: &Digest,
     ) -> Result<String> {
-        let (reader, writer) = io::pipe().map_err(CliError::file("pipe"))?;
-        let reader = platform::async_reader(reader).map_err(CliError::file("pipe"))?;
+        let (reader, writer) = io::pipe().map_err(Error::file("pipe"))?;
+        let reader = platform::async_reader(reader).map_err(Error::file("pipe"))?;
         // If this fails or a file has changed, the manager reports that the digest differs.
         std::thread::spawn(move || self.write(BufWriter::with_capacity(64 << 10, writer)));
         let store = api.store_project_files(stack, digest.as_str());

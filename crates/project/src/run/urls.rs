@@ -17,7 +17,7 @@ use tokio::time::{Instant, sleep};
 
 use super::certificate_wait::{Action, CertificateWait};
 use crate::{
-    error::{CliError, Result, lower_os},
+    error::{Error, Result, lower_os},
     model::{changes::port_scope, event::Channel, stack::Stack},
     run::{
         context::Context,
@@ -106,7 +106,7 @@ async fn report_closed_ports(cx: &Context, closed: &[Problem], options: Report) 
     if closed.is_empty() || !options.checks || cx.nodes(&Filters::default()).await?.len() > 1 {
         return Ok(());
     }
-    Err(CliError::message(
+    Err(Error::message(
         "The services are deployed, but not every port is published. Fix the cause above, or pass --no-check.",
     ))
 }
@@ -140,7 +140,7 @@ async fn report(cx: &Context, stack: &Stack<'_>, addresses: Addresses, options: 
     if report_routes(cx, &filters, routes, router, &private, options).await? || !options.checks {
         return Ok(());
     }
-    Err(CliError::message(
+    Err(Error::message(
         "The services are deployed, but not every URL works. Fix the cause above, and run the same command again.\n\
          If the new version is at fault, return to the previous one with: shoal deploy --rollback\n\
          If the URLs are not meant to work from this machine, pass --no-check.",
@@ -285,11 +285,7 @@ async fn timeout(cx: &Context, route: &Route, wait: &mut CertificateWait) -> Res
     match wait.after_failure(retry_at, route.host.starts_with('*')) {
         Action::GiveUp => return Ok(Duration::ZERO),
         Action::Wait => {}
-        Action::Retry => match cx
-            .retry_certificate(&route.host)
-            .await
-            .map_err(CliError::from)
-        {
+        Action::Retry => match cx.retry_certificate(&route.host).await.map_err(Error::from) {
             // The leader has just changed the certificate, so the next pass asks again.
             Err(error) if error.is_out_of_sequence() => wait.forget_retry(),
             // The report names the other way to retry.

@@ -10,7 +10,7 @@ use shoal_api_types::{
 use tokio_util::io::StreamReader;
 
 use super::{context::Context, manifest::Manifest, wait::Wait};
-use crate::error::{CliError, Result};
+use crate::error::{Error, Result};
 
 /// How long a command waits for the node to report the volume to the managers.
 pub const REPORT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -37,7 +37,7 @@ pub(super) async fn copy(cx: &Context, from: &str, to: &str, stack: &str) -> Res
 
         let reported = wait_until_reported(cx, to, &node).await;
         reported
-            .map_err(|_| CliError::message(format!("the managers do not list volume {to} yet")))?;
+            .map_err(|_| Error::message(format!("the managers do not list volume {to} yet")))?;
     }
 
     // The source is read again, because an older node may have cut the first archive short.
@@ -46,7 +46,7 @@ pub(super) async fn copy(cx: &Context, from: &str, to: &str, stack: &str) -> Res
     let (source, copy) = tokio::try_join!(read(from), read(to))?;
     match source.difference(&copy) {
         None => Ok(()),
-        Some(path) => Err(CliError::message(format!(
+        Some(path) => Err(Error::message(format!(
             "the copy {to} differs from {from} at {path:?}. {from} is unchanged. Undo the rename, and delete the copy with shoal project -p {stack} rm --volumes"
         ))),
     }

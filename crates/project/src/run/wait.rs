@@ -6,7 +6,7 @@ use tokio::time::{Instant, sleep};
 
 use super::retry::retry;
 use crate::{
-    error::{CliError, Result},
+    error::{Error, Result},
     model::event::{Event, Reporter},
 };
 
@@ -72,9 +72,7 @@ impl<'a> Wait<'a> {
             }
             if is_late {
                 let seconds = started.elapsed().as_secs();
-                return Err(CliError::message(format!(
-                    "timed out after {seconds} seconds"
-                )));
+                return Err(Error::message(format!("timed out after {seconds} seconds")));
             }
 
             if let Some(text) = self.explanation.take_if(|_| started.elapsed() >= SLOW) {
@@ -92,12 +90,12 @@ mod tests {
     use super::*;
     use crate::{error::is_transient, model::event::Silent};
 
-    fn lost() -> CliError {
+    fn lost() -> Error {
         let body = ErrorBody {
             code: Some(ErrorCode::Unavailable),
             ..ErrorBody::new("no leader".to_owned())
         };
-        CliError::Refused {
+        Error::Refused {
             status: 503,
             body: Box::new(body),
         }

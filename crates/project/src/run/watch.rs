@@ -16,7 +16,7 @@ use super::{
     wait::Wait,
 };
 use crate::{
-    error::{CliError, Result, ServiceFailure},
+    error::{Error, Result, ServiceFailure},
     model::{
         event::{Channel, ProgressLines},
         step::Operation,
@@ -143,7 +143,7 @@ impl<'a> Watch<'a> {
         // The list of tasks fails if a service is missing.
         let mut names = self.pending.iter().map(|pending| &pending.name);
         if let Some(name) = names.find(|name| services.iter().all(|s| s.spec.name != **name)) {
-            return Err(CliError::message(format!(
+            return Err(Error::message(format!(
                 "{name} was removed during the deployment"
             )));
         }
@@ -194,7 +194,7 @@ impl<'a> Watch<'a> {
                         Some(task) => last_lines(cx, task).await,
                         None => String::new(),
                     };
-                    return Err(CliError::Service(Box::new(ServiceFailure {
+                    return Err(Error::Service(Box::new(ServiceFailure {
                         service: name,
                         cause: why,
                         task: task.map(|task| task.id),
@@ -366,7 +366,7 @@ pub(super) async fn last_lines(cx: &Context, task: &Task) -> String {
         while let Some(frame) = frames.try_next().await? {
             output.extend_from_slice(&frame.payload);
         }
-        Ok::<_, CliError>(())
+        Ok::<_, Error>(())
     };
     let is_complete = matches!(timeout(LOG_TIMEOUT, read).await, Ok(Ok(())));
     let output = String::from_utf8_lossy(&output);

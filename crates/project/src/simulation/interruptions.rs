@@ -15,7 +15,7 @@ use shoal_types::object::project::{Action, Activity, Remedy};
 
 use super::cluster::Cluster;
 use crate::{
-    error::{CliError, Result},
+    error::{Error, Result},
     model::{
         held,
         options::Options,
@@ -108,7 +108,7 @@ impl World {
 
     fn execute(&mut self, plan: &Plan) -> Result {
         for step in &plan.steps {
-            self.fuel = self.fuel.checked_sub(1).ok_or(CliError::INTERRUPTED)?;
+            self.fuel = self.fuel.checked_sub(1).ok_or(Error::Interrupted)?;
             match step {
                 Step::AwaitNoTasks => self.stopping.clear(),
                 Step::CopyVolume { from, to } => {
@@ -166,7 +166,7 @@ impl World {
         if is_undo {
             stages::plan_undo(&facts)?;
         } else if let Some(obstacle) = facts.obstacles(&facts.names()).pop_first() {
-            return Err(CliError::Message(obstacle));
+            return Err(Error::Message(obstacle));
         }
 
         for stage in Stage::remaining(&facts, is_undo) {

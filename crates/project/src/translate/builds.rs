@@ -6,7 +6,7 @@ use shoal_compose::{Build, Loaded};
 use shoal_image_name::dockerfile::is_remote;
 
 use crate::{
-    error::{CliError, Result},
+    error::{Error, Result},
     model::{build::BuildSpec, options::ImageOptions},
 };
 
@@ -76,7 +76,7 @@ fn request(loaded: &Loaded, build: &Build, options: ImageOptions) -> Result<Buil
     if !is_remote(&context) {
         let directory = Path::new(&context);
         if !directory.is_dir() {
-            return Err(CliError::message(format!(
+            return Err(Error::message(format!(
                 "the context {context} is not a directory; it is relative to the Compose file"
             )));
         }
@@ -87,7 +87,7 @@ fn request(loaded: &Loaded, build: &Build, options: ImageOptions) -> Result<Buil
         let mut paths = names.into_iter().map(|name| directory.join(name));
         file = paths.find(|path| path.is_file());
         if file.is_none() && build.dockerfile_inline.is_none() {
-            return Err(CliError::message(format!(
+            return Err(Error::message(format!(
                 "{context} has no file {}; create it, or set build.dockerfile to a path relative to the context",
                 names[0]
             )));
@@ -98,7 +98,7 @@ fn request(loaded: &Loaded, build: &Build, options: ImageOptions) -> Result<Buil
         let source = &used.source;
         let object = loaded.project.secrets.get(source);
         let Some(object) = object.filter(|object| !object.external.external) else {
-            return Err(CliError::message(format!(
+            return Err(Error::message(format!(
                 "the secret {source} needs a file or environment in the top-level secrets section"
             )));
         };
@@ -111,7 +111,7 @@ fn request(loaded: &Loaded, build: &Build, options: ImageOptions) -> Result<Buil
     }
     let contexts = &build.additional_contexts;
     if let Some(other) = contexts.values().find(|path| path.starts_with("service:")) {
-        return Err(CliError::message(format!(
+        return Err(Error::message(format!(
             "the additional context {other} is not supported; use a stage of the same Dockerfile"
         )));
     }

@@ -9,7 +9,7 @@ use shoal_api_types::wire::{DataEntry, Mount};
 use shoal_types::project_files::PATH_LABEL;
 
 use crate::{
-    error::{CliError, Result},
+    error::{Error, Result},
     model::{desired::Desired, places::Storage, spec::mounts, stack::NAMESPACE},
 };
 
@@ -43,12 +43,12 @@ pub(crate) fn apply(
             .insert((source, subpath), name)
             .filter(|other| *other != name)
         {
-            return Err(CliError::message(format!(
+            return Err(Error::message(format!(
                 "the volumes {other} and {name} would have the same data, because it was carried over from {source}. Give the volume that should start empty a new name"
             )));
         }
         if entry.is_some() && storage.has_files(name) {
-            return Err(CliError::message(format!(
+            return Err(Error::message(format!(
                 "the data of {name} was carried over from {source}, but a volume {name} with other data exists now. Select one in the Compose file, with name and external: true"
             )));
         }

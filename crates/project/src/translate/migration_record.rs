@@ -16,7 +16,7 @@ use shoal_types::project_files::{MODES_LABEL, PATH_LABEL};
 
 use super::migrated::labels::{CONTENT_LABEL, OWN_LABEL};
 use crate::{
-    error::{CliError, Result},
+    error::{Error, Result},
     model::{
         changes,
         desired::{Desired, DesiredService},
@@ -301,18 +301,18 @@ pub fn check_variables(
                 && entry(new, key).is_none_or(str::is_empty)
                 && unset.iter().all(|name| name != key)
             {
-                errors.push(CliError::message(format!("{} would lose {key}, which it had in Docker. Deploy with the same files and variables. If the loss is intended, {}", old.name, remedy(&old.name, key))));
+                errors.push(Error::message(format!("{} would lose {key}, which it had in Docker. Deploy with the same files and variables. If the loss is intended, {}", old.name, remedy(&old.name, key))));
             }
         }
     }
-    CliError::all(errors)
+    Error::all(errors)
 }
 
 /// The checks of `stack deploy`, which has no flags to accept a loss.
 pub fn check_stack(desired: &Desired, existing: &Existing) -> Result {
     if let Some((service, Mount { source, target, .. })) = dropped_mounts(desired, existing).first()
     {
-        return Err(CliError::message(format!(
+        return Err(Error::message(format!(
             "{service} would no longer mount the migrated volume {source}. Deploy with the same files. If that is intended, first run: shoal service update --mount-rm {target} {service}"
         )));
     }

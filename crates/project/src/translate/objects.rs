@@ -12,7 +12,7 @@ use shoal_types::spec::{Constraint, check_name_in};
 
 use super::{convert::errors::ServiceErrors, dependencies};
 use crate::{
-    error::{CliError, Result, hints},
+    error::{Error, Result, hints},
     model::{
         desired::{Dependency, Desired, DesiredService},
         file_keys::{Spelling, blame},
@@ -255,10 +255,10 @@ fn check_source(object: &FileObject) -> Result {
     let given: Vec<&str> = given.map(|(key, _)| *key).collect();
     match given.as_slice() {
         [_] => Ok(()),
-        [] => Err(CliError::message(
+        [] => Err(Error::message(
             "has no content: set file, or set external: true",
         )),
-        several => Err(CliError::message(format!(
+        several => Err(Error::message(format!(
             "has {}; only one is allowed",
             several.join(" and ")
         ))),

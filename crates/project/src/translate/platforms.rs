@@ -9,7 +9,7 @@ use shoal_compose::Loaded;
 use shoal_types::spec::Platform;
 
 use crate::{
-    error::{CliError, Result},
+    error::{Error, Result},
     model::{desired::Desired, existing::Existing},
 };
 
@@ -91,10 +91,10 @@ impl Architectures {
             match self.describe(spec) {
                 Ok(note) => notes.extend(note),
                 Err(text) if is_deployed || spec.mode.replicas() == Some(0) => notes.push(text),
-                Err(text) => errors.push(CliError::Message(text)),
+                Err(text) => errors.push(Error::Message(text)),
             }
         }
-        CliError::all(errors).map(|()| notes)
+        Error::all(errors).map(|()| notes)
     }
 
     fn describe(&self, spec: &ServiceSpec) -> Result<Option<String>, String> {

@@ -17,7 +17,7 @@ use super::{
     pull_policy, rehearse, renames, route_keys, route_order, subset, upgraded, variables,
 };
 use crate::{
-    error::{CliError, Result},
+    error::{Error, Result},
     model::{
         desired::Desired,
         existing::{Cluster, Existing},
@@ -43,7 +43,6 @@ pub struct Facts {
     /// The result of [`crate::run::variables::compare`], or `None` if the cluster cannot store variables.
     pub equal_variables: Option<BTreeSet<String>>,
 }
-
 
 pub struct Translation {
     /// All services, because groups and paths depend on those that are not selected too.
@@ -80,14 +79,14 @@ pub fn translate(loaded: &mut Loaded, facts: &Facts, options: &Options) -> Resul
     }
     let mut builds = builds::requests(loaded, options.images);
     builds::drop_build_secrets(loaded);
-loaded.report.standing_notes = take(&mut loaded.report.plan_notes);
+    loaded.report.standing_notes = take(&mut loaded.report.plan_notes);
 
     let mut desired = match &facts.equal_variables {
         Some(equal) => variables::convert(loaded, stack, &existing.services, equal)?,
         None => Desired::of(loaded, stack)?,
     };
     if desired.services.is_empty() {
-        return Err(CliError::message(
+        return Err(Error::message(
             "the project has no services to deploy: add one under services, or enable its profile with --profile",
         ));
     }

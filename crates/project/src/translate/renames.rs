@@ -8,7 +8,7 @@ use shoal_types::anonymous::{INHERITED_LABEL, inherited_prefix, prefix_in};
 
 use super::route_order;
 use crate::{
-    error::{CliError, Result},
+    error::{Error, Result},
     model::{
         desired::Desired,
         existing::Snapshot,
@@ -158,7 +158,7 @@ pub(crate) fn apply(
         let (old, new) = (&old.name, &new.name);
         match likeness {
             Likeness::Rival if !prunes => {
-                return Err(CliError::message(format!(
+                return Err(Error::message(format!(
                     "{new} would write to the data of {old}, which still runs but is no longer in the Compose files. \
                      If {new} replaces it, pass --prune. Otherwise add {old} to the files again. Nothing was deployed"
                 )));
@@ -178,9 +178,8 @@ pub(crate) fn apply(
             let mut predecessors = services
                 .iter()
                 .filter(|old| renamed.get(&old.spec.name) == Some(&spec.name));
-            let owner = predecessors.find(|old| {
-                storage.has_anonymous_volumes(old) && has_same_image(&old.spec, spec)
-            });
+            let owner = predecessors
+                .find(|old| storage.has_anonymous_volumes(old) && has_same_image(&old.spec, spec));
             owner
                 .and_then(prefix_of)
                 .or_else(|| left_for(spec, storage))
@@ -215,11 +214,11 @@ pub(crate) fn check_variables(desired: &Desired, stack: &Stack<'_>, stored: &[Va
                 .collect()
         };
         let key = new.strip_prefix(&stack.scope("")).unwrap_or(new);
-        errors.extend(of(old).into_iter().filter(|name| !of(new).contains(name)).map(|name| CliError::message(format!(
+        errors.extend(of(old).into_iter().filter(|name| !of(new).contains(name)).map(|name| Error::message(format!(
             "{new} replaces {old}, but would lose {name}, which is stored for the old name. Store it with: shoal project env set --stage --service {key} {name}"
         ))));
     }
-    CliError::all(errors)
+    Error::all(errors)
 }
 
 /// Returns the entries by which either service finds the anonymous volumes that `plan` passes on,

@@ -6,7 +6,7 @@ use shoal_api_types::client::DataKind;
 use shoal_compose::{Condition, spelling::nearest};
 
 use crate::{
-    error::{CliError, Result},
+    error::{Error, Result},
     model::{desired::Desired, existing::Existing, stack::Stack},
 };
 
@@ -34,7 +34,7 @@ pub(crate) fn select(
                 Some(near) => format!("Did you mean {near}?"),
                 None => format!("Its services are: {}", known.join(", ")),
             };
-            return Err(CliError::message(format!(
+            return Err(Error::message(format!(
                 "this deployment has no service {key:?}\n{hint}"
             )));
         }

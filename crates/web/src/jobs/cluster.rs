@@ -2,7 +2,7 @@
 
 use shoal_api_types::wire::{AlertSpec, MemberChange, MemberSpec};
 use shoal_project::{
-    error::{CliError, Result},
+    error::{Error, Result},
     run::context::Context,
     text::shell::quote_if_needed,
 };
@@ -27,9 +27,8 @@ pub(super) async fn add_alert(cx: &Context, run: &Run) -> Result {
         .ok()
         .filter(|uri| uri.scheme().is_some())
         .and_then(|uri| uri.host().map(str::to_owned));
-    let host = host.ok_or_else(|| {
-        CliError::message("The webhook's URL must start with https:// or http://.")
-    })?;
+    let host = host
+        .ok_or_else(|| Error::message("The webhook's URL must start with https:// or http://."))?;
     let source = if stack.is_empty() {
         "the cluster"
     } else {
@@ -67,7 +66,7 @@ pub(super) async fn use_alert(cx: &Context, run: &Run) -> Result {
     let alert = alerts
         .iter()
         .find(|alert| alert.name == name)
-        .ok_or_else(|| CliError::message("This alert does not exist."))?;
+        .ok_or_else(|| Error::message("This alert does not exist."))?;
     let confirm = |effect: &str, verb: &str| {
         run.confirm_lines(
             vec![format!("{effect} to {}", alert.receiver)],
@@ -141,7 +140,7 @@ pub(super) async fn remove_member(cx: &Context, run: &Run) -> Result {
 pub(super) async fn login(cx: &Context, run: &Run) -> Result {
     let login = cx.create_login().await?;
     if login.addresses.is_empty() {
-        return Err(CliError::message(
+        return Err(Error::message(
             "The managers accept no tokens from the command line yet. An administrator must run: shoal ci enable --no-token",
         ));
     }

@@ -2,7 +2,7 @@
 
 use shoal_api_types::wire::FollowRequest;
 use shoal_project::{
-    error::{CliError, Result},
+    error::{Error, Result},
     model::stack::Stack,
     ops::follow::questions::Answers,
     run::context::Context,
@@ -22,12 +22,12 @@ pub(super) async fn run(cx: &Context, run: &Run) -> Result {
         .await?
         .is_empty()
     {
-        return Err(CliError::message(format!(
+        return Err(Error::message(format!(
             "The project {name} exists. Choose another name, or run shoal project follow in its checkout."
         )));
     }
     let (source, _) = forge_url::parse(form.get("source").trim())
-        .map_err(|error| CliError::message(format!("The Git URL is not valid: {error}")))?;
+        .map_err(|error| Error::message(format!("The Git URL is not valid: {error}")))?;
 
     let admin = form.is_set("admin");
     let mut request = FollowRequest {

@@ -15,7 +15,7 @@ use futures_util::{
     future::{BoxFuture, LocalBoxFuture},
 };
 use shoal_project::{
-    error::{CliError, Result},
+    error::{Error, Result},
     run::context::Context,
 };
 use tokio::{runtime::Handle, sync::oneshot, time::sleep};
@@ -53,8 +53,8 @@ pub(crate) fn submit(request: Request) -> BoxFuture<'static, Reply> {
         let result = runtime.block_on(async {
             tokio::select! {
                 result = perform(&cx, &run) => result,
-                _ = abandoned, if !run.form.is_set("plan") => Err(CliError::SAID),
-                () = sleep(TIMEOUT) => Err(CliError::message("timed out after three hours")),
+                _ = abandoned, if !run.form.is_set("plan") => Err(Error::Reported),
+                () = sleep(TIMEOUT) => Err(Error::message("timed out after three hours")),
             }
         });
         run.finish(result);

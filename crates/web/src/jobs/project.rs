@@ -7,7 +7,7 @@ use shoal_api_types::wire::{
     VariableChange, VariableSpec, VariableUpdate,
 };
 use shoal_project::{
-    error::{CliError, Result},
+    error::{Error, Result},
     model::{event::Channel, options::Options, stack::Stack, survey::Survey},
     ops,
     plan::{
@@ -41,7 +41,7 @@ pub(super) async fn require(cx: &Context, name: &str) -> Result<StackRow> {
         .await?
         .stacks
         .pop()
-        .ok_or_else(|| CliError::message(format!("The project {name} does not exist.")))
+        .ok_or_else(|| Error::message(format!("The project {name} does not exist.")))
 }
 
 pub(super) async fn variable(cx: &Context, run: &Run) -> Result {
@@ -144,14 +144,14 @@ pub(super) async fn adjust(cx: &Context, run: &Run) -> Result {
                 .get("replicas")
                 .trim()
                 .parse()
-                .map_err(|_| CliError::message(InvalidAction::Replicas.to_string()))?;
+                .map_err(|_| Error::message(InvalidAction::Replicas.to_string()))?;
             if survey
                 .existing
                 .services
                 .iter()
                 .all(|own| own.spec.name != service)
             {
-                return Err(CliError::message("The project has no such service."));
+                return Err(Error::message("The project has no such service."));
             }
             let command = format!("scale --yes {}={count}", survey.stack().short_name(service));
             (
@@ -218,7 +218,7 @@ pub(super) async fn remove(cx: &Context, run: &Run) -> Result {
 pub(super) async fn back_up(cx: &Context, run: &Run) -> Result {
     let (name, overview) = (run.target(), cx.backup_overview().await?);
     if !overview.enabled {
-        return Err(CliError::message(
+        return Err(Error::message(
             "Backups are off. Turn them on with: shoal backup init TARGET",
         ));
     }
@@ -241,7 +241,7 @@ pub(super) async fn back_up(cx: &Context, run: &Run) -> Result {
     let (saved, errors) =
         ops::backup::wait(cx, cx, &mut *cx.board(Channel::Notes, false), pending).await?;
     cx.notes(saved.iter().map(|(_, line)| line));
-    CliError::all(errors)
+    Error::all(errors)
 }
 
 pub(super) async fn maintenance(cx: &Context, run: &Run) -> Result {
@@ -258,7 +258,7 @@ pub(super) async fn maintenance(cx: &Context, run: &Run) -> Result {
         allow: run.form.words("allow"),
     };
     if let Some(text) = spec.allow.iter().find(|text| text.parse::<Cidr>().is_err()) {
-        return Err(CliError::message(format!(
+        return Err(Error::message(format!(
             "{text:.100} is not an IP address or a range such as 203.0.113.0/24"
         )));
     }

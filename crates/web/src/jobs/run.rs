@@ -14,7 +14,7 @@ use shoal_api_types::{
 };
 use shoal_image_name::digest::Digest;
 use shoal_project::{
-    error::{CliError, Result},
+    error::{Error, Result},
     model::event::{Channel, Event, Fraction, ProgressLines, Reporter},
     plan::{proposal::Proposal, safety::Safety, summary::Summary},
     platform::local_user,
@@ -122,7 +122,7 @@ impl Run {
                 .then(|| (409, format!("Nothing was changed. {reason}")));
             review.notes.append(&mut self.notes.take());
             self.answer(Step::Review(review));
-            return Err(CliError::SAID);
+            return Err(Error::Reported);
         }
 
         let id = self
@@ -212,7 +212,7 @@ impl Run {
 
     pub(super) fn finish(&self, result: Result) {
         let result = result.map_err(|error| match error {
-            CliError::Refused { status, body } => (status, body.message),
+            Error::Refused { status, body } => (status, body.message),
             error => (400, error.to_string()),
         });
         match (self.id.get(), result) {
@@ -240,9 +240,7 @@ impl Deref for Run {
 impl Drop for Run {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            self.finish(Err(CliError::message(
-                "The operation has ended unexpectedly.",
-            )));
+            self.finish(Err(Error::message("The operation has ended unexpectedly.")));
         }
     }
 }

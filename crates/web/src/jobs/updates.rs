@@ -6,7 +6,7 @@ use shoal_api_types::wire::{
     AccessRole, FollowPhase, FollowStatus, SyncRequest, UpdateOutcome, UpdateResult,
 };
 use shoal_project::{
-    error::{CliError, Result},
+    error::{Error, Result},
     model::{event::Channel, options::Options, stack::Stack},
     ops::{self, follow::sync},
     plan::safety::Safety,
@@ -96,7 +96,7 @@ pub(super) async fn newest_commit(cx: &Context, run: &Run) -> Result {
         .filter(|last| now.last_commit.as_ref() == Some(last))
     {
         if !is_planned(&now) {
-            return Err(CliError::message(
+            return Err(Error::message(
                 "A newer commit has replaced the planned one. Nothing was deployed.",
             ));
         }
@@ -142,7 +142,7 @@ pub(super) async fn decide(cx: &Context, run: &Run) -> Result {
         .results()
         .find(|own| own.revision == revision && !own.is_success())
     else {
-        return Err(CliError::message(
+        return Err(Error::message(
             "This update no longer waits. A newer one may have replaced it.",
         ));
     };
@@ -188,7 +188,7 @@ pub(super) async fn review_of_plan(
     command: String,
 ) -> Result<Review> {
     if !plan.is_success() && plan.outcome != UpdateOutcome::Hazard {
-        return Err(CliError::message(format!("{}{}", output(plan), plan.error)));
+        return Err(Error::message(format!("{}{}", output(plan), plan.error)));
     }
 
     // The output has the times of builds, so the plan is identified by its inputs.
@@ -265,7 +265,7 @@ pub(super) async fn conclude(
     let has_ended = !matches!(status.phase, FollowPhase::Off | FollowPhase::Paused)
         && status.pending.is_empty();
     let Some(result) = result.filter(|_| has_ended) else {
-        return Err(CliError::message(format!(
+        return Err(Error::message(format!(
             "{}: {}",
             run.target(),
             status.summary()
@@ -275,7 +275,7 @@ pub(super) async fn conclude(
     cx.line(output(result))?;
     let line = format!("Revision {}: {}", result.title(), result.outcome.label());
     if !result.is_success() {
-        return Err(CliError::message(format!("{line}\n{}", result.error)));
+        return Err(Error::message(format!("{line}\n{}", result.error)));
     }
     cx.line(line + "\n\nChecking the addresses:")?;
     check_urls(cx, run).await

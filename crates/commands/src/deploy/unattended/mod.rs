@@ -180,8 +180,8 @@ fn outcome_of(error: &CliError) -> Outcome {
     );
     match error {
         CliError::Stopped { outcome, .. } => *outcome,
-        CliError::Wrapped { error, .. } => outcome_of(error),
-        CliError::Ended { code: 129.., .. } => Outcome::Interrupted,
+        CliError::Wrapped { error, .. } | CliError::Tagged { error, .. } => outcome_of(error),
+        CliError::Interrupted => Outcome::Interrupted,
         CliError::Overtaken(_) | CliError::Outdated => Outcome::Transient,
         error if is_temporary || is_transient(error) => Outcome::Transient,
         _ => Outcome::Failed,
@@ -202,7 +202,7 @@ mod tests {
                 Outcome::Inconclusive,
             ),
             (CliError::Overtaken(String::new()), Outcome::Transient),
-            (CliError::INTERRUPTED, Outcome::Interrupted),
+            (CliError::Interrupted, Outcome::Interrupted),
         ] {
             assert_eq!(outcome_of(&error.wrap("a", "b")), outcome);
         }

@@ -140,6 +140,6 @@ mod tests {
     fn a_failed_setup_is_a_warning_but_an_interruption_is_an_error() {
         let warnings = conclude(Err(CliError::message("no free subnet"))).unwrap();
         assert!(warnings[0].contains("not tested") && warnings[0].ends_with("no free subnet"));
-        assert!(conclude(Err(CliError::INTERRUPTED)).is_err());
+        assert!(conclude(Err(CliError::Interrupted)).is_err());
     }
 }

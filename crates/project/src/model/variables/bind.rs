@@ -16,7 +16,7 @@ use shoal_compose::variables::{
 use shoal_types::variable::{placeholder, target};
 
 use crate::{
-    error::{CliError, Result},
+    error::{Error, Result},
     model::{
         spec::{self, IMAGE, holds_data, mounts},
         stack::Stack,
@@ -254,7 +254,7 @@ impl Layout {
                 .and_then(|()| bind_parts(spec, &mut uses, name, variable))
                 .and_then(|()| bind_files(spec, &uses, name, variable));
             bound.map_err(|place| {
-                CliError::message(format!(
+                Error::message(format!(
                     "service {service} needs a value of {name} for {place}"
                 ))
             })?;

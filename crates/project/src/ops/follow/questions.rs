@@ -11,7 +11,7 @@ use shoal_compose::{
 use shoal_types::{object::Sensitive, unattended::Report};
 
 use crate::{
-    error::{CliError, Result},
+    error::{Error, Result},
     ops::remove::purge,
     plan::variables::{recipients::NO_FILE, set::check_new_name},
     run::context::Context,
@@ -88,7 +88,7 @@ impl Answers {
     pub fn add_file(&mut self, path: &str, content: &str) -> Result {
         for (name, (value, inputs)) in parse_env_file(path, content, &|_| None)? {
             if let Some(other) = self.0.get(&name) {
-                return Err(CliError::message(format!(
+                return Err(Error::message(format!(
                     "{name} is in both {} and {path}. In a checkout, store each file with: shoal project env set --from-file FILE",
                     other.spec.file
                 )));
@@ -159,7 +159,7 @@ impl Answers {
             .find(|old| after.iter().all(|new| new.id != old.id))
             && purge::has_volumes(cx, name).await?
         {
-            return Err(CliError::message(format!(
+            return Err(Error::message(format!(
                 "{name} has the volumes of a removed project, and another value of {0}. Choose another name, or replace the value with: shoal project -p {name} env set {0}",
                 old.spec.name
             )));

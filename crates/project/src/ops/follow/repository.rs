@@ -12,7 +12,7 @@ use shoal_compose::selection::relative;
 use shoal_types::selection::{self, encryption_of};
 
 use crate::{
-    error::{CliError, Result},
+    error::{Error, Result},
     platform,
     run::git::git,
     translate::{ignored::FILTERED, origin, paths::content},
@@ -55,7 +55,7 @@ impl Repository {
     pub async fn upstream(&self) -> Result<String> {
         let ask = async |args: &[&str]| Some(git(&self.root, args).await?.trim().to_owned());
         let lacks = |what: &str| {
-            CliError::message(format!(
+            Error::message(format!(
                 "this checkout has no {what}: pass the repository as URL#BRANCH"
             ))
         };
@@ -161,7 +161,7 @@ impl Repository {
                     return Ok(None);
                 }
                 file.content =
-                    Some(BASE64_STANDARD.encode(fs::read(&path).map_err(CliError::path(&path))?));
+                    Some(BASE64_STANDARD.encode(fs::read(&path).map_err(Error::path(&path))?));
             }
 
             if !(is_tracked && is_usual(&file) && file.content.is_none()) {

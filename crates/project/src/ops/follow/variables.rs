@@ -13,7 +13,7 @@ use shoal_types::object::Sensitive;
 
 use super::repository::Repository;
 use crate::{
-    error::{CliError, Result},
+    error::{Error, Result},
     model::{
         options::{OnLoss, Options},
         step::Step,
@@ -124,7 +124,7 @@ pub(super) fn missing(
 pub async fn store(cx: &Context, stack: &str, update: VariableUpdate) -> Result {
     let survey = Box::pin(Survey::read(cx, stack, false)).await?;
     if survey.history.unfinished.is_some() {
-        return Err(CliError::message(format!(
+        return Err(Error::message(format!(
             "{stack} has an unfinished deployment, so its variables cannot be compared: finish it with shoal deploy first"
         )));
     }
@@ -146,7 +146,7 @@ pub async fn store(cx: &Context, stack: &str, update: VariableUpdate) -> Result 
     let changed = written.filter(|new| starts_tasks(new, &proposal.survey.existing.networks));
     let lines: Vec<_> = changed.flat_map(|new| new.lines(false)).collect();
     if !lines.is_empty() {
-        return Err(CliError::message(format!(
+        return Err(Error::message(format!(
             "this machine's variables differ from those that are live:\n  {}\nNothing was changed. Store the right values with shoal project env set, and run the command again",
             lines.join("\n  ")
         )));

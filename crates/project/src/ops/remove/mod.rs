@@ -6,7 +6,7 @@ pub mod purge;
 use shoal_api_types::wire::{ChecksRequest, FollowPhase, Map};
 
 use crate::{
-    error::{CliError, Result},
+    error::{Error, Result},
     model::{hazard::Hazard, stack::Stack},
     plan::hazards::discarded,
     run::{context::Context, expiry, hazards::usage, survey::followed_source},
@@ -60,7 +60,7 @@ pub async fn plan(cx: &Context, name: &str, with_volumes: bool) -> Result<Remova
         && cx.follow_status(name).await?.phase != FollowPhase::Paused
         && !cx.whoami().await?.stack.is_empty()
     {
-        return Err(CliError::message(format!(
+        return Err(Error::message(format!(
             "{name} has no services, but follows a repository, which only an administrator can end"
         )));
     }

@@ -6,7 +6,7 @@ use shoal_api_types::client::{Client, DataKind, Filters};
 
 use super::purge;
 use crate::{
-    error::{CliError, Result},
+    error::{Error, Result},
     model::stack::Stack,
     run::{
         context::Context,
@@ -75,8 +75,8 @@ async fn remove(cx: &Context, kind: Kind, mut objects: Vec<Object>) -> Result<bo
             }
             removal.await
         };
-        match removed.map_err(CliError::from) {
-            Err(error @ CliError::Refused { .. }) => {
+        match removed.map_err(Error::from) {
+            Err(error @ Error::Refused { .. }) => {
                 all = false;
                 cx.note(format!("Failed to remove {noun} {id}: {error}"));
             }
@@ -153,6 +153,6 @@ pub async fn run<'a>(
         }
     }
     let error = |stack| format!("failed to remove some resources from stack: {stack}");
-    errors.extend(failed.into_iter().map(error).map(CliError::Message));
-    CliError::all(errors)
+    errors.extend(failed.into_iter().map(error).map(Error::Message));
+    Error::all(errors)
 }

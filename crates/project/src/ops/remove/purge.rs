@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use shoal_api_types::wire::Map;
 
 use crate::{
-    error::{CliError, Result, },
+    error::{Error, Result},
     run::{context::Context, retry::retry, wait::Wait},
 };
 
@@ -19,10 +19,7 @@ pub struct Preview {
 /// Describes what would happen to the stack's volumes. Fails if the caller may not delete them.
 pub async fn preview(cx: &Context, stack: &str) -> Result<Preview> {
     let api = cx.for_stack(stack);
-    let plan = api
-        .stack_removal(stack)
-        .flag("plan", true)
-        .await?;
+    let plan = api.stack_removal(stack).flag("plan", true).await?;
 
     let deleted = plan.removed.iter().map(|object| format!("delete {object}"));
     let kept = plan
@@ -58,7 +55,7 @@ pub async fn run(cx: &Context, stack: &str, accepted: &[String]) -> Result<bool>
             .iter()
             .fold(call, |call, id| call.query("accept", id))
             .await
-            .map_err(CliError::from)
+            .map_err(Error::from)
     })
     .await?;
 
@@ -69,7 +66,7 @@ pub async fn run(cx: &Context, stack: &str, accepted: &[String]) -> Result<bool>
         .until(async |_| {
             let removal = match api.stack_removal(stack).await {
                 Err(error) if error.is_not_found() => {
-                    return Err(CliError::message(format!(
+                    return Err(Error::message(format!(
                         "stack {stack} was deployed again during its removal"
                     )));
                 }
@@ -98,9 +95,9 @@ pub async fn run(cx: &Context, stack: &str, accepted: &[String]) -> Result<bool>
     }
 
     let errors = removal.errors.iter().map(|(node, error)| {
-        CliError::message(format!(
+        Error::message(format!(
             "failed to delete the data of {stack} on {node}, which keeps trying: {error}"
         ))
     });
-    CliError::all(errors.collect()).map(|()| removal != Default::default())
+    Error::all(errors.collect()).map(|()| removal != Default::default())
 }

@@ -14,7 +14,7 @@ use shoal_types::{image::tag_of, unattended::Outcome};
 
 use super::recipe::{self, Settings};
 use crate::{
-    error::{CliError, Result},
+    error::{Error, Result},
     model::{
         desired::{Desired, DesiredService},
         existing::Existing,
@@ -39,8 +39,8 @@ pub struct Update<'a> {
     pub is_admin: bool,
 }
 
-fn refusal(service: &str, reason: &str) -> CliError {
-    CliError::NeedsFiles(format!(
+fn refusal(service: &str, reason: &str) -> Error {
+    Error::NeedsFiles(format!(
         "cannot update the images without the project's files: {service} {reason}. Nothing was changed\nRun shoal deploy with the files first"
     ))
 }
@@ -230,7 +230,7 @@ impl Update<'_> {
             let entry = entry
                 .ok_or_else(|| refusal(name, &format!("needs {migration}, which was removed")))?;
             if tag_of(&entry.image) == tag_of(image) && entry.image != image {
-                return Err(CliError::NeedsFiles(format!(
+                return Err(Error::NeedsFiles(format!(
                     "{name} needs {migration} to run with the new image, but that service is not updated. Nothing was changed\nSee why with: shoal project outdated"
                 )));
             }
@@ -264,7 +264,7 @@ impl Update<'_> {
                 _ => tag_of(&status.image) == tag_of(image) && status.image != *image,
             };
             if is_behind {
-                return Err(CliError::NeedsFiles(format!(
+                return Err(Error::NeedsFiles(format!(
                     "{migration} would run with a new image while {name}, which waits for it, keeps its old one. Nothing was changed\nName both after shoal deploy --update-images, or give both the label shoal.updates=false"
                 )));
             }
@@ -319,7 +319,7 @@ pub fn check_answers(images: &[ImageStatus]) -> Result {
     if lines.is_empty() {
         return Ok(());
     }
-    Err(CliError::message(format!(
+    Err(Error::message(format!(
         "{}\nIf the registry needs a login, store it with: shoal deploy --with-registry-auth",
         Vec::from_iter(lines).join("\n")
     )))

@@ -13,7 +13,7 @@ use super::{
     names::Names,
 };
 use crate::{
-    error::{CliError, Result},
+    error::{Error, Result},
     model::{
         desired::DesiredService,
         held::{self, Cause, Hold},
@@ -138,7 +138,7 @@ fn copy(facts: &Facts, names: &Names) -> Result<Vec<Step>> {
     for (volume, to) in facts.copies(names) {
         let from = volume.name.clone();
         let to = to.ok_or_else(|| {
-            CliError::message(format!("the new service of volume {from} was removed"))
+            Error::message(format!("the new service of volume {from} was removed"))
         })?;
         steps.push(Step::CopyVolume { from, to });
     }
@@ -220,7 +220,7 @@ pub(crate) fn plan_undo(facts: &Facts) -> Result<Vec<String>> {
         || facts.new.phases(old).iter().any(Option::is_some);
     let is_incomplete = |phase: &Phase| *phase != Phase::Replaced;
     if !is_begun || facts.old.phases(new).iter().flatten().any(is_incomplete) {
-        return Err(CliError::message(format!(
+        return Err(Error::message(format!(
             "{old} was not renamed to {new}: pass the former name with --project-name"
         )));
     }

@@ -6,7 +6,7 @@ use shoal_api_types::wire::{Service, Variable, VariableChange, VariableSpec};
 use shoal_compose::variables::{Uses, text::Token};
 
 use crate::{
-    error::{CliError, Result},
+    error::{Error, Result},
     model::{
         stack::Stack,
         variables::{
@@ -67,7 +67,7 @@ impl<'a> Recipients<'a> {
         if scope.is_empty() || names.is_empty() || names.contains(scope) {
             return Ok(());
         }
-        Err(CliError::message(format!(
+        Err(Error::message(format!(
             "project {} has no service {scope:?}\nIts services are: {}",
             stack.0,
             Vec::from_iter(names).join(", ")
@@ -93,7 +93,7 @@ impl<'a> Recipients<'a> {
                 && old.file != new.file
                 && is_service_file(&old.file, self.uses())
             {
-                return Err(CliError::message(format!(
+                return Err(Error::message(format!(
                     "{} is already stored from {}. To keep both values, unset it with --stage, and import {} first",
                     new.name, old.file, new.file
                 )));
@@ -145,7 +145,7 @@ impl<'a> Recipients<'a> {
                 uses.computed.get(name).map(Vec::as_slice)
                 && other.name != name
             {
-                return Err(CliError::message(format!(
+                return Err(Error::message(format!(
                     "{service} takes its {name} from {0}: set {0}, or choose the services with --service",
                     other.name
                 )));
@@ -202,7 +202,7 @@ impl<'a> Recipients<'a> {
                 continue;
             }
             if uses.interpolated(|other| other == file).contains(name) {
-                return Err(CliError::message(format!(
+                return Err(Error::message(format!(
                     "{service} has {name} from {file}, and also uses ${{{name}}}. To give both this value, pass --service {service}"
                 )));
             }

@@ -11,7 +11,7 @@ use shoal_types::variable::{MAX_NAME, is_name};
 
 use super::recipients::{NO_FILE, Recipients};
 use crate::{
-    error::{CliError, Result},
+    error::{Error, Result},
     model::{stack::Stack, variables::leftover_note},
 };
 
@@ -109,7 +109,7 @@ pub(super) fn check_name(name: &str, place: &str) -> Result {
     if is_name(name) && !name.starts_with(|c: char| c.is_ascii_digit()) {
         return Ok(());
     }
-    Err(CliError::message(format!(
+    Err(Error::message(format!(
         "invalid variable name in {place}: use at most {MAX_NAME} letters, digits and underscores, and do not start with a digit"
     )))
 }
@@ -118,7 +118,7 @@ pub(super) fn check_name(name: &str, place: &str) -> Result {
 pub fn check_new_name(name: &str, place: &str) -> Result {
     check_name(name, place)?;
     if is_local(name) {
-        return Err(CliError::message(format!(
+        return Err(Error::message(format!(
             "{name} is a setting of the deploying machine, and cannot be stored"
         )));
     }

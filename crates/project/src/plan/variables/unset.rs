@@ -5,7 +5,7 @@ use shoal_compose::spelling::nearest;
 
 use super::set::check_name;
 use crate::{
-    error::{CliError, Result},
+    error::{Error, Result},
     model::{survey::Survey, variables::values},
 };
 
@@ -27,7 +27,7 @@ pub fn changes(
                 .iter()
                 .find(|v| v.spec.service == scope && !v.pattern.is_empty())
             {
-                return Err(CliError::message(format!(
+                return Err(Error::message(format!(
                     "{name} is stored for all previews: pass --project-name '{}', or set another value for this one",
                     inherited.pattern
                 )));
@@ -60,7 +60,7 @@ pub fn changes(
             } else {
                 &scope
             };
-            return Err(CliError::message(format!(
+            return Err(Error::message(format!(
                 "{owner} has no stored variable {name}\n{hint}"
             )));
         }

@@ -17,7 +17,7 @@ use self::{
 };
 use super::{context::Context, wait::Wait};
 use crate::{
-    error::{CliError, Result},
+    error::{Error, Result},
     model::{
         stack::Stack,
         step::{Plan, Step},
@@ -65,7 +65,7 @@ pub(crate) async fn run(cx: &Context, stack: &Stack<'_>, rules: Rules) -> Result
         .until(async |is_over| {
             observation.add(cx.stack_responses(stack.0).await?);
             match observation.failure(is_over) {
-                Some(reason) => Err(CliError::Message(reason)),
+                Some(reason) => Err(Error::Message(reason)),
                 None => Ok(is_over.then_some(())),
             }
         })

@@ -16,7 +16,7 @@ use super::{
     observation::Observation,
 };
 use crate::{
-    error::{CliError, Result},
+    error::{Error, Result},
     model::{hazard::Kind, spec::routes, stack::Stack},
     run::{context::Context, retry::retry, wait::Wait},
 };
@@ -127,8 +127,8 @@ impl Before {
     }
 }
 
-fn failure(name: &str, counts: ResponseCounts) -> CliError {
-    CliError::message(format!(
+fn failure(name: &str, counts: ResponseCounts) -> Error {
+    Error::message(format!(
         "{name} failed: its new version answered {} of {} real requests with a status of 500 or \
          above. See: shoal service logs {name}\nIf you intend that, add: --accept {}",
         counts.errors,

@@ -15,9 +15,9 @@ use shoal_compose::Loaded;
 use self::{forecast::Forecaster, locate::locate_host_paths};
 use super::outside::Deployment;
 use crate::{
-    error::{CliError, Result},
+    error::{Error, Result},
     model::{
-        existing::{ Existing},
+        existing::Existing,
         forecast::Forecast,
         step::{Plan, Step},
     },
@@ -25,7 +25,7 @@ use crate::{
         groups::{
             labels::{keep_ungrouped, resolve_links, set_nodes},
             members::{is_filled, key, specs, stays},
-            notes::{describe,  proxy_note, refusal},
+            notes::{describe, proxy_note, refusal},
         },
         proxies::{self, Reach},
     },
@@ -147,7 +147,7 @@ pub(crate) async fn check_rollback(api: &Client, plan: &mut Plan) -> Result<Fore
         .iter()
         .find(|group| !group.problem.is_empty())
     {
-        return Err(CliError::message(format!(
+        return Err(Error::message(format!(
             "cannot roll back: {}",
             refusal(group)
         )));

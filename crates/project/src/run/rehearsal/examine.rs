@@ -16,7 +16,7 @@ use tokio::{io::AsyncWriteExt as _, time::timeout};
 
 use super::readiness::{Baseline, Container, NOT_HTTP, Page, Sample};
 use crate::{
-    error::{CliError, Result},
+    error::{Error, Result},
     model::{existing::Snapshot, program::Image, spec::routes},
     run::probe,
 };
@@ -169,7 +169,7 @@ async fn container(
     // This comes last, because a request may crash the server.
     let state = api.container(id).await?.state;
     if !state.running {
-        return Err(CliError::message("its container has stopped"));
+        return Err(Error::message("its container has stopped"));
     }
     Ok(Container {
         health: state.health.map(|health| health.log),

@@ -32,9 +32,8 @@ use self::{
 };
 use super::{context::Context, fork, lease::Lease, submit::Submitter, transaction::Transaction};
 use crate::{
-    error::{CliError, Result, is_transient},
+    error::{Error, Result, is_transient},
     model::{
-        existing::Cluster,
         journal::Mask,
         step::{Plan, Step},
     },
@@ -49,7 +48,6 @@ pub(crate) async fn prepare(
     decision: Decision,
     plan: &mut Plan,
     submitter: Submitter<'_>,
-    cluster: Cluster,
 ) -> Result<Option<Settings>> {
     let settings = match decision {
         Decision::Off => return Ok(None),
@@ -136,7 +134,7 @@ pub(crate) async fn run(production: &Transaction<'_>, settings: &Settings) -> Re
             " To deploy without a rehearsal, pass --no-rehearse.",
         ),
     };
-    Err(CliError::message(format!(
+    Err(Error::message(format!(
         "{}\n{source} was not changed.{advice}",
         setback.text()
     ))

@@ -12,7 +12,7 @@ use shoal_types::fork::Fork;
 
 use super::readiness::Expectations;
 use crate::{
-    error::{CliError, Result},
+    error::{Error, Result},
     model::{
         existing::{Existing, Snapshot},
         history::{History, Record},
@@ -110,7 +110,7 @@ impl Mapping<'_> {
                 | Step::CopyVolume { .. }
                 | Step::CopyData(..)
                 | Step::CopyVariables(_) => {
-                    return Err(CliError::message(
+                    return Err(Error::message(
                         "only the deployment of a running project can be rehearsed",
                     ));
                 }
@@ -208,7 +208,7 @@ impl Mapping<'_> {
                 is_current && copy.spec.name == spec.name && copy.spec.service == spec.service
             });
             let copy = copy.ok_or_else(|| {
-                CliError::message(format!(
+                Error::message(format!(
                     "the stored variable {} has another value than the plan: run shoal deploy",
                     spec.name
                 ))

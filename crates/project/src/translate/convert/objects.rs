@@ -16,7 +16,7 @@ use super::{
     policy,
 };
 use crate::{
-    error::CliError,
+    error::Error,
     model::{
         file_reference::FileReference,
         route::{self, RouteOption},
@@ -89,8 +89,8 @@ impl Stack<'_> {
         &self,
         name: &str,
         object: &FileObject,
-        content: impl FnOnce() -> Result<Vec<u8>, CliError>,
-    ) -> Result<SecretSpec, CliError> {
+        content: impl FnOnce() -> Result<Vec<u8>, Error>,
+    ) -> Result<SecretSpec, Error> {
         let driver = (!object.driver.is_empty()).then(|| DriverConfig {
             name: object.driver.clone(),
             options: object.driver_opts.clone(),

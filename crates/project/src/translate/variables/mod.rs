@@ -21,7 +21,7 @@ use shoal_compose::{
 
 use super::upgraded;
 use crate::{
-    error::{CliError, Result},
+    error::{Error, Result},
     model::{
         desired::{Desired, DesiredService},
         file_reference::FileReference,
@@ -45,7 +45,7 @@ pub fn load(
     match first {
         Some(loaded) if stored.is_empty() => return Ok(loaded),
         Some(_) if sources.has_pipe() => {
-            return Err(CliError::message(
+            return Err(Error::message(
                 "this project has stored variables, so reading a file from a pipe needs --project-name",
             ));
         }

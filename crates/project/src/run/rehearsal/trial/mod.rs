@@ -22,7 +22,7 @@ use super::{
     verdict::{self, Findings, Phase, Setback},
 };
 use crate::{
-    error::{CliError, Result},
+    error::{Error, Result},
     model::{existing::Snapshot, stack::Stack, step::Plan},
     plan::differences::changed,
     run::{
@@ -157,7 +157,7 @@ impl Trial<'_> {
     async fn plan(&self) -> Result<Plan> {
         let (source, stack) = (self.production.submitter.cx, self.stack());
         let read = async {
-            Ok::<_, CliError>(tokio::try_join!(
+            Ok::<_, Error>(tokio::try_join!(
                 source.networks(&Filters::default()),
                 source.variables(&self.fork.source),
                 self.cx.variables(stack.0)
@@ -192,7 +192,7 @@ impl Trial<'_> {
     async fn check(&self, now: &Snapshot, settings: &Settings, job: &str) -> Result {
         let (key, stack) = (&settings.service, self.stack());
         let service = now.service(&stack.scope(key)).ok_or_else(|| {
-            CliError::message(format!(
+            Error::message(format!(
                 "x-rehearse.service names {key}, which is not deployed"
             ))
         })?;
@@ -267,7 +267,7 @@ impl Trial<'_> {
                     .await;
 
                 match readiness.observe(&samples, earlier + elapsed) {
-                    Progress::Failed(failure) => return Err(CliError::Service(Box::new(failure))),
+                    Progress::Failed(failure) => return Err(Error::Service(Box::new(failure))),
                     Progress::Waiting(obstacle) => drop(self.obstacle.replace(obstacle)),
                     Progress::Ready => {
                         let pages = samples

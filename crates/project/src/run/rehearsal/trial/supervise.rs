@@ -14,7 +14,7 @@ use tokio::time::timeout;
 
 use super::state::{NODE_TIMEOUT, Trial, name_of};
 use crate::{
-    error::{CliError, Result, ServiceFailure, is_transient},
+    error::{Error, Result, ServiceFailure, is_transient},
     model::{
         event::Channel,
         pre_start,
@@ -68,7 +68,7 @@ impl Trial<'_> {
 
         Err(match result {
             Ok(Ok(value)) => return Ok(value),
-            Ok(Err(CliError::Service(failure))) => {
+            Ok(Err(Error::Service(failure))) => {
                 let is_migration = plan.is_some_and(|plan| is_migration(plan, &failure.service));
                 self.explain(
                     if is_migration {
@@ -101,7 +101,7 @@ impl Trial<'_> {
         })
         .await?;
         if !status.error.is_empty() {
-            return Err(CliError::message(format!(
+            return Err(Error::message(format!(
                 "the copy has ended: {}",
                 status.error
             )));
@@ -111,7 +111,7 @@ impl Trial<'_> {
             .iter()
             .filter(|node| tasks.iter().any(|task| task.node_id == node.id));
         match used.find(|node| node.status.state == NodeState::Down) {
-            Some(node) => Err(CliError::message(format!(
+            Some(node) => Err(Error::message(format!(
                 "node {} is down",
                 node.description.hostname
             ))),

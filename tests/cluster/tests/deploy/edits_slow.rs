@@ -233,11 +233,18 @@ fn postgres_mariadb_and_redis_keep_their_rows_through_each_edit() {
     let flags = cluster_tests::line::suggested_flags(&shop.try_deploy(&emptied, "--yes").1);
     let accepted = shop.try_deploy(&emptied, &format!("--yes {flags}"));
     accepted.1.success("--accept");
-    shop.deploy(&[], "--yes --rollback");
+    // The databases have since written to the new volumes.
+    let flags = cluster_tests::line::suggested_flags(&shop.try_deploy(&[], "--yes --rollback").1);
+    shop.deploy(&[], &format!("--yes --rollback {flags}"));
 
     let upgrade = ("redis:7", "redis:8");
     refused(
-        &shop.try_deploy(&[upgrade, broken], "--yes").1,
+        &shop
+            .try_deploy(
+                &[upgrade, broken],
+                "--yes --accept upgrade:shop_redis-4=redis:8",
+            )
+            .1,
         "shop_redis-4 keeps its new image",
     );
     refused(

@@ -80,9 +80,13 @@ impl<'a> Run<'a> {
         let mut output = self.run(self.target.client().args(arguments), version);
         if self.project.has("accept") && self.target.dockerd.is_none() && version == "2" {
             let refusal = String::from_utf8_lossy(&output.stderr).into_owned();
-            let (_, flags) = refusal.split_once(", add: ").expect("a hazard");
+            let (_, flags) = refusal.split_once(", add: --accept ").expect("a hazard");
+            let flags = flags.lines().next().unwrap().replace('\'', "");
             let mut again = self.target.client();
-            again.args(arguments).args(flags.split_whitespace());
+            again
+                .args(arguments)
+                .arg("--accept")
+                .args(flags.split_whitespace());
             output = self.run(&mut again, version);
         }
         self.succeeded = output.status.success();

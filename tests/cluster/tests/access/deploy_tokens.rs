@@ -356,35 +356,31 @@ fn a_deploy_token_is_limited_to_the_objects_of_its_stack() {
 }
 
 #[test]
-fn a_deploy_token_cannot_add_forbidden_settings_to_the_deployment_history() {
+fn a_deploy_token_cannot_forge_a_recorded_deployment() {
     let host = manager();
     let ci = Holder::new(&host, "ci", &[]);
     let (file, stack) = (host.path("record"), format!("--label {STACK}=shop"));
-    let record = |flags: &str, container: Value| {
-        let changes = json!({"TaskTemplate": {"ContainerSpec": container}});
-        fs::write(&file, json!([spec("shop_web", &changes)]).to_string()).unwrap();
-        ci.shoal(&format!("config create {stack} {flags} {file}"))
-    };
-    let first = "--label shoal-stack.deployment=1 shop_deployment-1";
-    let bind = json!({"Mounts": [{"Type": "bind", "Source": "/srv/shop", "Target": "/m"}]});
-    refused(&record(first, bind.clone()), "--allow bind=/srv/shop");
+    fs::write(&file, json!([spec("shop_web", &json!({}))]).to_string()).unwrap();
+    let record = |flags: &str| ci.shoal(&format!("config create {stack} {flags} {file}"));
+    refused(
+        &record("--label shoal-stack.deployment=1 shop_deployment-1"),
+        "are reserved",
+    );
 
     // An ordinary config cannot be turned into a deployment record by an update.
-    let id = record("shop_plain", bind).success("config create");
+    record("shop_plain").success("config create");
     let stored = host.api("GET", "/configs/shop_plain", None);
     let path = format!(
         "/configs/shop_plain/update?version={}",
         stored["Version"]["Index"]
     );
-    let labels = json!({"Labels": {STACK: "shop", "shoal-stack.deployment": "1"}});
-    assert_denied(&ci.post(&path, &labels), "--allow bind=/srv/shop");
-
-    let using = |name: &str| {
-        let target = json!({"Name": "f", "UID": "0", "GID": "0", "Mode": 256});
-        json!({"Configs": [{"ConfigID": id.trim(), "ConfigName": name, "File": target}]})
-    };
-    refused(&record(first, using("blog_key")), "by the name blog_key");
-    record(first, using("shop_plain")).success("config create");
+    ci.post(
+        &path,
+        &json!({"Labels": {STACK: "shop", "shoal-stack.deployment": "1"}}),
+    );
+    assert_eq!(host.api("GET", "/configs/shop_plain", None), stored);
+    let history = host.api("GET", "/swarm/deployments?stack=shop", None);
+    assert_eq!(history["Records"], json!([]));
 }
 
 #[test]
@@ -489,23 +485,20 @@ fn token_restrictions_still_apply_after_an_administrator_rolls_back() {
         &host,
         &format!("volume create --label {STACK}=blog shop_foreign"),
     );
-    let mounts = json!([{"Type": "volume", "Source": "shop_foreign", "Target": "/m"}]);
-    let changes = json!({"TaskTemplate": {"ContainerSpec": {"Mounts": mounts}}});
-    let file = host.path("record");
-    fs::write(&file, json!([spec("shop_web", &changes)]).to_string()).unwrap();
-    // The cluster overwrites any value that a token supplies for `shoal-stack.confined`.
-    let labels = format!(
-        "--label {STACK}=shop --label shoal-stack.deployment=1 --label shoal-stack.confined={{}}"
-    );
-    let line = format!("config create {labels} shop_deployment-1 {file}");
+    let file = host.path("compose.yaml");
+    let web = "{image: shoal/hello, volumes: ['foreign:/m'], deploy: {replicas: 0}}";
+    fs::write(
+        &file,
+        format!("{{services: {{web: {web}}}, volumes: {{foreign: }}}}"),
+    )
+    .unwrap();
+    let line = format!("deploy -p shop --yes --no-check -f {file}");
     ci.shoal(&line).success(&line);
+    shoal(&host, "service rm shop_web");
 
     shoal(&host, "deploy -p shop --yes --quiet --rollback 1");
     shoal(&host, "service scale -d shop_web=1");
     wait_rejected(&host, "shop_web", "does not belong to the stack");
-    let record = host.api("GET", "/configs/shop_deployment-1", None);
-    let marks = record["Spec"]["Labels"]["shoal-stack.confined"].to_string();
-    assert!(marks.contains("shop_foreign"), "{marks}");
 }
 
 #[test]

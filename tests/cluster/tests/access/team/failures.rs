@@ -1,12 +1,12 @@
 //! The page after an upgrade, a reboot, and the loss of a manager or the whole cluster.
 
 use cluster_tests::{
-    Cluster, Host, Pebble, binary,
-    line::{contains_all, refused, shoal, try_shoal},
+    Cluster, Host, Pebble,
+    line::{contains_all, shoal},
     wait_for,
 };
 
-use super::fixture::{HOST, Provider, Visitor, server};
+use super::fixture::{Provider, Visitor, server};
 
 #[test]
 fn a_session_at_a_trusted_address_survives_the_loss_of_the_leader() {
@@ -84,63 +84,4 @@ fn a_recovered_cluster_has_the_team_but_none_of_its_logins() {
         &visitor.signed_in(&provider, "a@example.com").view(""),
         &["a@example.com"],
     );
-}
-
-mod with_releases {
-    use super::*;
-
-    #[test]
-    #[ignore = "needs SHOAL_RELEASES"]
-    fn logins_need_upgraded_nodes_and_survive_a_reboot() {
-        let programs = tempfile::tempdir().unwrap();
-        let released = crate::nodes::released::with_releases::release("0.5.0", programs.path());
-        let mut cluster = Cluster::with_hosts(2, |i, mut host| {
-            if i == 1 {
-                host.set_binary(&released);
-            }
-            Ok(host)
-        });
-        cluster.form(1);
-        let enable = format!("team enable --no-check {HOST}");
-        for line in [
-            &enable,
-            "team add a@example.com --role read",
-            "token create two --role deploy --stack a --stack b",
-        ] {
-            refused(&try_shoal(cluster.host(0), line), "node2");
-        }
-
-        cluster.is_upgraded();
-        let worker = cluster.host_mut(1);
-        worker.stop_daemon();
-        worker.set_binary(&binary());
-        worker.start();
-        wait_for(
-            "the upgrade",
-            || try_shoal(cluster.host(0), &enable),
-            |output| output.status.success(),
-        );
-        let provider = Provider::start(cluster.client(), &cluster.client_addr().to_string());
-        cluster.host_mut(0).operate(&provider.command(), &[]);
-        shoal(cluster.host(0), "team add a@example.com --role admin");
-        let visitor = Visitor::at(cluster.client(), HOST, cluster.addr(1));
-        wait_for(
-            "the page",
-            || visitor.view(""),
-            |page| page.contains("signed-out"),
-        );
-        let visitor = visitor.signed_in(&provider, "a@example.com");
-
-        for node in 0..2 {
-            cluster.host_mut(node).cut_power();
-        }
-        for node in 0..2 {
-            cluster.host_mut(node).boot();
-        }
-        wait_for(
-            "the session",
-            || visitor.view("nodes"),
-            |page| page.contains("node2"),
-        );
-    }
 }

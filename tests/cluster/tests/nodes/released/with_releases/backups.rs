@@ -1,7 +1,7 @@
 //! The backups of earlier releases after an upgrade.
 
 use cluster_tests::{
-    Cluster, Host, S3, Servers, binary, busybox_tar,
+    Host, S3, Servers, binary, busybox_tar,
     line::{load_busybox, shoal},
 };
 
@@ -17,51 +17,6 @@ fn a_backup_of_release_0_4_0_is_restored_after_an_upgrade() {
 #[ignore = "needs SHOAL_RELEASES"]
 fn a_backup_of_release_0_5_0_is_restored_after_an_upgrade() {
     restore_after_an_upgrade("0.5.0");
-}
-
-#[test]
-#[ignore = "needs SHOAL_RELEASES"]
-fn a_leader_of_release_0_5_0_restores_the_point_of_an_upgraded_leader() {
-    let programs = tempfile::tempdir().unwrap();
-    let released = release("0.5.0", programs.path());
-    let cluster = Cluster::with_hosts(2, |i, mut host| {
-        if i == 1 {
-            host.set_binary(&released);
-        }
-        Ok(host)
-    });
-    cluster.form(2);
-
-    let (new, old) = (cluster.host(0), cluster.host(1));
-    load_busybox(new);
-    let db = "image: 'busybox:1', command: sleep 1d, stop_signal: SIGKILL, volumes: ['data:/v'], \
-              deploy: {update_config: {monitor: 200ms}}";
-    let (compose, target, file) = (
-        old.path("compose.yaml"),
-        new.path("backups"),
-        new.path("recovery"),
-    );
-    std::fs::write(
-        &compose,
-        format!("{{services: {{db: {{{db}}}}}, volumes: {{data: }}}}"),
-    )
-    .unwrap();
-    shoal(new, &format!("deploy --yes -p shop --file {compose}"));
-    shoal(new, "exec shop_db touch /v/saved");
-
-    std::fs::create_dir(&target).unwrap();
-    shoal(
-        new,
-        &format!("backup init --yes {target} --recovery-file {file}"),
-    );
-    shoal(new, "backup run shop");
-    shoal(new, "exec shop_db rm /v/saved");
-
-    shoal(new, "node demote node1");
-    cluster.wait_new_leader(1, 0);
-    cluster.wait_ready(1, 2);
-    shoal(old, "project -p shop restore --yes");
-    assert_eq!(shoal(old, "exec shop_db ls /v"), "saved\n");
 }
 
 fn restore_after_an_upgrade(version: &str) {

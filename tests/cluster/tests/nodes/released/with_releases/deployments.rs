@@ -1,11 +1,10 @@
-//! `shoal deploy` with clients and nodes of release 0.3.0.
+//! `shoal deploy` with clients and nodes of release 0.6.0.
 
 use std::{fs, path::Path};
 
 use cluster_tests::{
     Cluster, Host, binary,
     line::{contains_all, docker},
-    wait_for,
 };
 use serde_json::json;
 
@@ -36,7 +35,7 @@ fn deploy(host: &Host, client: &Path, version: &str, flags: &[&str]) -> String {
 #[test]
 fn old_and_new_clients_share_the_deployment_history_during_an_upgrade() {
     let programs = tempfile::tempdir().unwrap();
-    let (old, new) = (release("0.3.0", programs.path()), binary());
+    let (old, new) = (release("0.6.0", programs.path()), binary());
     let mut cluster = Cluster::with_hosts(2, |_, mut host| {
         host.set_binary(&old);
         Ok(host)
@@ -79,13 +78,9 @@ fn old_and_new_clients_share_the_deployment_history_during_an_upgrade() {
         cluster.wait_ready(0, 2);
     }
     let host = cluster.host(0);
-    let verdict = || host.api("POST", "/swarm/check", Some(&json!({})));
-    wait_for("the upgrade", verdict, |verdict| {
-        verdict["SupportsProjects"] == true
-    });
     alternate(host);
 
-    // Deployment 8 was recorded before the upgrade, and has been migrated.
+    // Deployment 8 was recorded before the upgrade.
     contains_all(
         &deploy(host, &old, "", &["--rollback", "8"]),
         &["Deployed app"],

@@ -1,4 +1,4 @@
-//! Raft among managers of different releases, which contain different versions of openraft.
+//! Raft among managers of different releases.
 
 use std::collections::BTreeSet;
 
@@ -12,7 +12,7 @@ use crate::faults::failover::{services, write};
 #[ignore = "needs SHOAL_RELEASES"]
 fn no_writes_are_lost_when_managers_of_different_versions_elect_a_leader() {
     let programs = tempfile::tempdir().unwrap();
-    let released = release("0.3.0", programs.path());
+    let released = release("0.6.0", programs.path());
 
     for binaries in [[released.clone(), binary()], [binary(), released.clone()]] {
         let mut cluster = Cluster::with_hosts(2, |i, mut host| {

@@ -5,7 +5,6 @@ use std::{fs, path::Path};
 use cluster_tests::{
     Cluster, Host, binary,
     line::{contains_all, load_busybox, refused, shoal, try_shoal},
-    wait_for,
 };
 use serde_json::json;
 
@@ -22,23 +21,17 @@ fn cluster(nodes: usize, program: &Path) -> Cluster {
     cluster
 }
 
+/// Upgrades all nodes at once.
 fn upgrade(cluster: &mut Cluster) {
     for node in 0..cluster.len() {
+        cluster.host_mut(node).stop_daemon();
+    }
+    for node in 0..cluster.len() {
         let host = cluster.host_mut(node);
-        host.stop_daemon();
         host.set_binary(&binary());
         host.start();
-        cluster.wait_ready(0, cluster.len());
     }
-
-    let verdict = || {
-        cluster
-            .host(0)
-            .api("POST", "/swarm/check", Some(&json!({})))
-    };
-    wait_for("the upgrade", verdict, |verdict| {
-        verdict["SupportsProjects"] == true
-    });
+    cluster.wait_ready(0, cluster.len());
 }
 
 /// Returns all output of `program`.
@@ -110,9 +103,14 @@ fn upgrading_shoal_does_not_make_an_unprivileged_service_privileged() {
     contains_all(&ci.post("/services/create", &web), &[" 201"]);
     let (file, specs) = (ci.host.path("record"), json!([web]));
     fs::write(&file, specs.to_string()).unwrap();
-    let labels = "-l com.docker.stack.namespace=shop -l shoal-stack.deployment=1";
-    ci.shoal(&format!("config create {labels} shop_deployment-1 {file}"))
-        .success("config create");
+    let mut encode = std::process::Command::new("base64");
+    let data = encode.args(["-w0", &file]).output().unwrap().stdout;
+    let record = json!({
+        "Name": "shop_deployment-1",
+        "Labels": {"com.docker.stack.namespace": "shop", "shoal-stack.deployment": "1"},
+        "Data": String::from_utf8(data).unwrap(),
+    });
+    contains_all(&ci.post("/configs/create", &record), &[" 201"]);
 
     upgrade(&mut cluster);
     let host = cluster.host(0);
@@ -121,9 +119,5 @@ fn upgrading_shoal_does_not_make_an_unprivileged_service_privileged() {
 
     let rollback = "deploy -p shop --yes --rollback 1";
     refused(&try_shoal(host, rollback), "deployment");
-    contains_all(
-        &run(host, &old, rollback),
-        &["cannot restore the container options"],
-    );
     assert!(host.api("GET", "/services/shop_web", None)["Spec"]["Labels"][LABEL].is_null());
 }

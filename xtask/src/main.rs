@@ -5,6 +5,7 @@
 mod arrows;
 mod client;
 mod cycles;
+mod model;
 mod phases;
 mod report;
 mod skips;
@@ -63,6 +64,7 @@ fn check(lints: bool) -> anyhow::Result<()> {
     cycles::check()?;
     client::check()?;
     volumes::check()?;
+    model::check()?;
     if lints {
         cargo(&[
             "clippy",

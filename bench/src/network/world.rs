@@ -201,7 +201,6 @@ pub(super) fn states(vips: Vec<Vip>) -> Vec<NetworkState> {
                 .collect(),
             silent: BTreeSet::new(),
             keys: None,
-            has_peers_without_proxy: false,
             behind_nat: BTreeSet::new(),
         }),
     };

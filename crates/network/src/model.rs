@@ -218,11 +218,6 @@ impl NetworkState {
         self.ipv6.then(addresses)
     }
 
-    /// Returns whether another node may forward IPv6 clients to the derived addresses of this node's containers.
-    pub(crate) fn serves_peers_without_proxy(&self) -> bool {
-        self.is_mesh() && self.tunnel().is_some_and(|to| to.has_peers_without_proxy)
-    }
-
     /// Returns whether IPv6 traffic can leave the network.
     pub(crate) fn has_egress6(&self) -> bool {
         self.ipv6 && self.has_egress()
@@ -286,9 +281,6 @@ pub struct Overlay {
     pub silent: BTreeSet<IpAddr>,
     /// Each peer's public key, or `None` if the network is not encrypted.
     pub keys: Option<BTreeMap<IpAddr, TunnelKey>>,
-    /// Whether a peer may run a release that has no IPv6 proxy. It forwards IPv6 clients of the routing mesh to the derived
-    /// addresses of this node's containers.
-    pub has_peers_without_proxy: bool,
     /// The nodes that are behind NAT, which may include this one. They share a LAN.
     pub behind_nat: BTreeSet<IpAddr>,
 }

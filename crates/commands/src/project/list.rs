@@ -12,7 +12,6 @@ use shoal_project::{
     model::{
         history::History,
         stack::{NAMESPACE, Stack},
-        survey::labelled_activity,
     },
     run::{ready, retry::concurrently},
     text::human,
@@ -86,11 +85,7 @@ pub(super) async fn run(session: &Session, args: &ListArgs) -> Result {
     for ((name, own), history) in projects.iter().zip(histories) {
         let history = history?;
         let routes: Vec<_> = routes.iter().filter(|route| route.stack == *name).collect();
-        let state = match history
-            .activity
-            .clone()
-            .unwrap_or_else(|| labelled_activity(name, &services))
-        {
+        let state = match history.activity.clone() {
             Activity::Idle => health(own, &tasks, &routes),
             activity => activity.as_str(),
         };

@@ -79,7 +79,6 @@ mod tests {
                 remote: remote.iter().map(|(a, n)| (addr(*a), node(*n))).collect(),
                 silent: nodes(silent),
                 keys: None,
-                has_peers_without_proxy: false,
                 behind_nat: BTreeSet::new(),
             }),
         }

@@ -11,7 +11,7 @@ use crate::{bridge::States, model::NetworkState};
 impl State {
     /// Returns whether a container that is attached now gets an IPv6 address in this network.
     pub(super) fn assigns_ipv6(&self, state: &NetworkState) -> bool {
-        let is_derived = !self.config.userland_proxy || state.serves_peers_without_proxy();
+        let is_derived = !self.config.userland_proxy;
         state.ipv6 && (state.subnet6.is_some() || is_derived)
     }
 

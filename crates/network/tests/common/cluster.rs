@@ -99,7 +99,6 @@ impl Cluster {
                 .collect(),
             silent: BTreeSet::new(),
             keys: None,
-            has_peers_without_proxy: false,
             behind_nat: BTreeSet::new(),
         }
     }

@@ -28,8 +28,6 @@ pub struct Nodes {
     keys: BTreeMap<NodeId, TunnelKey>,
     /// Whether the probes, which use the ingress network, go to the WireGuard port.
     are_probes_encrypted: bool,
-    /// Whether every node can proxy IPv6 clients.
-    all_proxy_ipv6: bool,
     /// The data addresses of the nodes behind NAT, which may include this node.
     behind_nat: BTreeSet<IpAddr>,
     /// Messages that explain why certain peers are unreachable.
@@ -58,7 +56,6 @@ impl Nodes {
         nodes
             .behind_nat
             .clone_from(&assignments.extensions.behind_nat);
-        nodes.all_proxy_ipv6 = assignments.extensions.all_nodes_proxy_ipv6;
         for peer in &assignments.peers {
             let addr = peer.addr;
             if peer.is_down {
@@ -173,7 +170,6 @@ impl Nodes {
                 .collect(),
             silent: self.silent.clone(),
             keys: network.encrypted.then(|| keys.collect()),
-            has_peers_without_proxy: !self.all_proxy_ipv6,
             behind_nat: self.behind_nat.clone(),
         })
     }

@@ -103,7 +103,6 @@ fn endpoints_on_other_nodes_are_reached_at_those() {
         remote: [(B, there)].into(),
         silent: BTreeSet::new(),
         keys: None,
-        has_peers_without_proxy: true,
         behind_nat: BTreeSet::new(),
     };
     let state = &desired(&set, &BTreeSet::new(), &BTreeMap::new(), &nodes)[0];

@@ -59,6 +59,7 @@ pub(crate) fn list(volumes: &Volumes) -> Option<BTreeMap<String, VolumeCopy>> {
             is_image: volume.is_image,
             is_empty: content.are_empty,
             allows_overlap: content.allow_overlap,
+            has_only_caches: content.are_caches,
             options_digest: VolumeCopy::digest_of(&volume.options),
             was_sent: volumes.was_sent(&volume.name),
             // An assignment marks a received copy even if its task never starts.
@@ -75,7 +76,7 @@ fn content(volume: &Volume) -> Parts {
         Some(_) => volume.parts(),
         None => Parts {
             are_empty: volume.is_empty(),
-            allow_overlap: false,
+            ..Parts::default()
         },
     }
 }
@@ -142,6 +143,7 @@ pub(crate) async fn watch(
                 let parts = Parts {
                     are_empty: copy.is_empty,
                     allow_overlap: copy.allows_overlap,
+                    are_caches: copy.has_only_caches,
                 };
                 if is_slot && parts != Parts::default() && mounted.contains(name) {
                     slots.push((name.clone(), parts));

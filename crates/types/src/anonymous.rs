@@ -44,6 +44,17 @@ pub fn part(target: &str, digest: &str) -> String {
     format!("{:.100}-{digest:.12}", words.trim_matches('-'))
 }
 
+/// Returns whether the [`part`] with this name is mounted where programs keep what they can rebuild.
+pub fn is_cache(part: &str) -> bool {
+    let target = part
+        .rsplit_once('-')
+        .map_or(part, |(target, _digest)| target);
+    matches!(target, "run" | "var-run")
+        || target.starts_with("var-cache-")
+        || target.ends_with("node-modules")
+        || matches!(target.rsplit('-').next(), Some("cache" | "tmp"))
+}
+
 /// Returns the creation time of the volume `name`, if it has the anonymous volumes of a slot.
 pub fn generation(name: &str) -> Option<Timestamp> {
     let (prefix, digits) = name.rsplit_once('.')?;
@@ -94,5 +105,30 @@ impl Task {
                 (None, TaskSlot::Node(_)) => format!("{prefix}0"),
             },
         )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_usual_paths_of_caches_count_as_such() {
+        for (target, expected) in [
+            ("/var/cache/nginx", true),
+            ("/app/node_modules", true),
+            ("/run", true),
+            ("/app/.cache", true),
+            ("/srv/tmp-uploads", false),
+            ("/var/www/html", false),
+            ("/var/lib/kafka/logs", false),
+            ("/var/lib/memcached", false),
+        ] {
+            assert_eq!(
+                is_cache(&part(target, "0123456789abcdef")),
+                expected,
+                "{target}"
+            );
+        }
     }
 }

@@ -351,6 +351,8 @@ extensions! {
         /// The host names under which services wrote this volume, or this stack's host paths. The
         /// keys are the services' names within their stacks.
         302 => hostnames: BTreeMap<String, String>;
+        /// At its home's last report, this anonymous volume had no files, or only caches.
+        303 => is_expendable: bool;
     }
 
     /// Extension fields of an [`Assignments`](crate::wire::Assignments) set.

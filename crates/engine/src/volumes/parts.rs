@@ -19,6 +19,8 @@ pub struct Parts {
     pub are_empty: bool,
     /// All are paths of the project, without a changed shipped file or a database.
     pub allow_overlap: bool,
+    /// Those that have files are caches.
+    pub are_caches: bool,
 }
 
 impl Volumes {
@@ -66,6 +68,7 @@ impl Volume {
 
         let mut parts = Parts {
             are_empty: true,
+            are_caches: true,
             allow_overlap: !entries.is_empty(),
         };
         for entry in entries {
@@ -76,10 +79,13 @@ impl Volume {
                     .and_then(|shipped| shipped.writes())
                     .unwrap_or(Writes::State);
                 parts.are_empty &= writes == Writes::None;
+                parts.are_caches &= writes == Writes::None;
                 parts.allow_overlap &= writes != Writes::State;
             } else {
-                parts.are_empty &=
-                    fs::read_dir(entry.path()).is_ok_and(|mut all| all.next().is_none());
+                let is_empty = fs::read_dir(entry.path()).is_ok_and(|mut all| all.next().is_none());
+                parts.are_empty &= is_empty;
+                parts.are_caches &=
+                    is_empty || shoal_types::anonymous::is_cache(&name.to_string_lossy());
                 parts.allow_overlap = false;
             }
         }

@@ -61,7 +61,7 @@ fn check_task(findings: &mut Findings<'_>, service: &Service, task: &Task) -> Op
         let was_moved = state
             .volume(name)
             .is_some_and(|volume| volume.body.supersedes(copy.epoch));
-        if *name < current && !copy.is_empty && !was_moved {
+        if *name < current && !copy.is_expendable() && !was_moved {
             let advice = format!(
                 "To save it, run shoal volume export. To delete it, run on that node: \
                  shoal ps -aq --filter volume={name} | xargs -r shoal rm; shoal volume rm {name}"

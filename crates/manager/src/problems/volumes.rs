@@ -97,6 +97,11 @@ fn check_waiting(findings: &mut Findings<'_>, volume: &Volume) {
         return;
     }
 
+    // The task may be pending for another volume, but it does not wait for its caches.
+    if volume.extensions.is_expendable {
+        return;
+    }
+
     let is_waiting = |service: &&Arc<Service>| {
         let mut tasks = state.tasks_of(service.id);
         tasks.any(|task| task.status.state == TaskState::Pending && task.desired.wants_run())

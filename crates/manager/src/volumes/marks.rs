@@ -1,15 +1,16 @@
-//! Records what protects a volume from its stack's removal. The specs that show this are gone once
-//! the services have been removed.
+//! Records the facts about volumes that must outlast their source: the specs of a stack that is
+//! removed, or the report of a node that is removed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use shoal_raft_store::{Change, State};
 use shoal_types::{
+    anonymous::prefix_in,
     object::{Cluster, Service, Volume},
     spec::{MountKind, stack_of},
 };
 
-use super::{needs, placement::anonymous::copies};
+use super::{needs, nodes::copy_on, placement::anonymous::copies};
 use crate::projects::held;
 
 /// Returns the changes that bring the marks of all volumes up to date.
@@ -22,6 +23,11 @@ pub(crate) fn update(state: &State) -> Vec<Change> {
 
     let change = |volume: &Volume| {
         let mut extensions = volume.extensions.clone();
+        // A removed node takes its report with it.
+        let home = volume.body.home.and_then(|home| state.node(&home));
+        if let Some(copy) = home.and_then(|home| copy_on(home, &volume.name)) {
+            extensions.is_expendable = prefix_in(&volume.name).is_some() && copy.is_expendable();
+        }
         if !undone.is_empty() || extensions.undone_in.is_some() {
             extensions.undone_in = undone_in(state, volume, &undone);
         }

@@ -179,12 +179,20 @@ pub struct VolumeCopy {
     /// database. A task may then start on it before its predecessor stops.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub allows_overlap: bool,
+    /// A slot's volume has files only in [caches](crate::anonymous::is_cache), or none.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub has_only_caches: bool,
     /// Identifies the driver options. Nodes of release 0.4.0 never set this.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub options_digest: Option<u32>,
 }
 
 impl VolumeCopy {
+    /// Returns whether a task loses nothing if it starts without this copy of its anonymous volumes.
+    pub fn is_expendable(&self) -> bool {
+        self.is_empty || self.has_only_caches
+    }
+
     /// Returns the value of [`Self::options_digest`].
     pub fn digest_of(options: &BTreeMap<String, String>) -> Option<u32> {
         use sha2::{Digest as _, Sha256};

@@ -232,3 +232,23 @@ fn a_single_replica_waits_for_its_anonymous_data_after_its_named_volume_was_give
         assert_eq!(world.running("app").len(), 1);
     }
 }
+
+#[test]
+fn a_single_replica_does_not_wait_for_its_caches() {
+    for named in [&[][..], &["data"]] {
+        let mut world = World::current();
+        let names = create(&mut world, 1, VolumePolicy::Follow, named);
+        let home = world.running("app")[0];
+        world.edit_copy(home, &names[0], |copy| copy.has_only_caches = true);
+        world.set_state(home, NodeState::Down);
+
+        // The task waits for its named volume until after the node's report is gone.
+        for name in named {
+            let id = crate::testing::node_id(home);
+            world.commit(vec![shoal_raft_store::Change::RemoveNode { id }]);
+            world.commit(crate::volumes::release_volume(&world.state, name).unwrap());
+            world.wait(600);
+        }
+        assert!(matches!(world.running("app")[..], [node] if node != home));
+    }
+}

@@ -84,7 +84,7 @@ pub(crate) fn awaited_on<'a>(
     let prefix = mounts::next_task(service, Slot(1)).anonymous_prefix();
     let newest = copies(state, &prefix).max_by_key(|(name, _, copy)| (*name, copy.epoch));
     let (name, holder, copy) = newest?;
-    (is_essential(state, service) && holder.id == node && !copy.is_empty).then_some(name)
+    (is_essential(state, service) && holder.id == node && !copy.is_expendable()).then_some(name)
 }
 
 fn has_task_volumes(node: &Node, service: &Service) -> bool {
@@ -192,7 +192,7 @@ impl<'a> Inheritance<'a> {
             return Ok(None);
         }
         if home.status.state == NodeState::Down {
-            let may_wait = self.is_essential() && !copy.is_some_and(|copy| copy.is_empty);
+            let may_wait = self.is_essential() && !copy.is_some_and(|copy| copy.is_expendable());
             let reason = may_wait.then(|| outage::wait(state, name, home.id, "is down"));
             return reason.map_or(Ok(None), Err);
         }
@@ -215,8 +215,9 @@ impl<'a> Inheritance<'a> {
             .last()?;
         let home = removed_home(state, volume)?;
 
-        let is_needed =
-            self.is_essential() && self.newest().is_none_or(|(name, _)| *name <= volume.name);
+        let is_needed = self.is_essential()
+            && !volume.extensions.is_expendable
+            && self.newest().is_none_or(|(name, _)| *name <= volume.name);
         is_needed.then_some((volume, home))
     }
 

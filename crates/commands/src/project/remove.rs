@@ -5,7 +5,7 @@ use shoal_project::ops::remove::{self, Removal};
 
 use super::Project;
 use crate::{
-    error::Result,
+    error::{CliError, Result},
     output,
     stack::{self, RemovalConsent},
 };
@@ -28,6 +28,7 @@ pub(super) async fn run(project: &Project<'_>, args: &RemoveArgs) -> Result {
         lines,
         deletes_data,
         hazards,
+        volumes,
         discarded,
     } = Box::pin(remove::plan(&session.engine(), name, args.volumes)).await?;
 
@@ -47,6 +48,7 @@ pub(super) async fn run(project: &Project<'_>, args: &RemoveArgs) -> Result {
     }
 
     if deletes_data {
+        check_external(project, &volumes, &consent.accept)?;
         let accepted = consent.ask(name, &hazards)?;
         Box::pin(stack::purge(session, name, &accepted)).await
     } else {
@@ -57,4 +59,29 @@ pub(super) async fn run(project: &Project<'_>, args: &RemoveArgs) -> Result {
         remove::give_up(&session.engine(), name, &discarded).await?;
         Box::pin(stack::remove_and_wait(session, name)).await
     }
+}
+
+/// Fails if the project's files declare one of the `doomed` volumes as external. The cluster does not
+/// know that before the next deployment, whereas Compose would keep the volume.
+fn check_external(project: &Project<'_>, doomed: &[String], accepted: &[String]) -> Result {
+    // The command also works without files.
+    let Ok(loaded) = project.load(&project.name, Vec::new()) else {
+        return Ok(());
+    };
+
+    for (key, volume) in &loaded.project.volumes {
+        let name = if volume.name.is_empty() {
+            key
+        } else {
+            &volume.name
+        };
+        let id = format!("detach:{name}");
+        if volume.external.external && doomed.contains(name) && !accepted.contains(&id) {
+            return Err(CliError::message(format!(
+                "nothing was removed, because the Compose files declare volume {name} as external, which has not been deployed.\n\
+                 To keep the volume, run shoal deploy first. To delete it, add: --accept {id}"
+            )));
+        }
+    }
+    Ok(())
 }

@@ -92,7 +92,7 @@ pub(crate) struct RemoveArgs {
 pub(crate) struct RemovalConsent {
     /// Accept this hazard, as the plan names it
     #[arg(long, value_name = "list", value_parser = opts::hazards::hazard_id)]
-    accept: Vec<String>,
+    pub(crate) accept: Vec<String>,
     #[command(flatten)]
     pub(crate) confirmation: Confirmation,
 }

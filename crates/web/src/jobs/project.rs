@@ -181,6 +181,7 @@ pub(super) async fn remove(cx: &Context, run: &Run) -> Result {
         deletes_data,
         discarded,
         hazards,
+        ..
     } = ops::remove::plan(cx, name, run.form.is_set("volumes")).await?;
     if deletes_data && require(cx, name).await?.backup_at.0.is_none() {
         cx.note("WARNING: the project has no backup");

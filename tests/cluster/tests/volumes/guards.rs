@@ -76,10 +76,19 @@ fn an_external_volume_without_a_home_outlasts_its_project() {
     load_busybox(host);
     let global = COMPOSE.replace("deploy: {", "deploy: {mode: global, ");
     deploy(host, &global);
-    deploy(
-        host,
-        &global.replace("data: {}", "data: {name: shop_data, external: true}"),
+    let external = global.replace("data: {}", "data: {name: shop_data, external: true}");
+
+    // The file protects the volume even before it is deployed.
+    let file = host.path("compose.yaml");
+    fs::write(&file, &external).unwrap();
+    let remove = |flag: &str| try_shoal(host, &format!("project -f {file} rm -v{flag}"));
+    wait_for(
+        "the report of the volume",
+        || remove(""),
+        |plan| plan.stdout.contains("delete volume shop_data"),
     );
+    refused(&remove("y"), "--accept detach:shop_data");
+    deploy(host, &external);
 
     shoal(host, "project -p shop rm --yes");
     shoal(host, "project -p shop rm --volumes --yes");

@@ -19,6 +19,8 @@ pub struct Removal {
     pub deletes_data: bool,
     /// See [`purge::Preview::hazards`].
     pub hazards: Map,
+    /// See [`purge::Preview::volumes`].
+    pub volumes: Vec<String>,
     /// The data that ends with the tasks, although the user means to keep the project's data.
     pub discarded: Vec<Hazard>,
 }
@@ -66,11 +68,11 @@ pub async fn plan(cx: &Context, name: &str, with_volumes: bool) -> Result<Remova
     }
     lines.extend(source.map(|source| format!("stop following {source}")));
 
-    let mut hazards = Map::new();
+    let (mut hazards, mut volumes) = (Map::new(), Vec::new());
     let rest = if deletes_data {
         let preview = purge::preview(cx, name).await?;
         lines.extend(preview.lines);
-        hazards = preview.hazards;
+        (hazards, volumes) = (preview.hazards, preview.volumes);
         "delete its stored variables, logs and images, and its restore points except for backups"
     } else {
         "keep its volumes and stored variables (--volumes deletes them)"
@@ -93,6 +95,7 @@ pub async fn plan(cx: &Context, name: &str, with_volumes: bool) -> Result<Remova
         lines,
         deletes_data,
         hazards,
+        volumes,
         discarded,
     })
 }

@@ -14,6 +14,8 @@ pub struct Preview {
     pub lines: Vec<String>,
     /// The losses that the leader refuses unless they are accepted, by ID.
     pub hazards: Map,
+    /// The names of the volumes that would be deleted.
+    pub volumes: Vec<String>,
 }
 
 /// Describes what would happen to the stack's volumes. Fails if the caller may not delete them.
@@ -30,8 +32,13 @@ pub async fn preview(cx: &Context, stack: &str) -> Result<Preview> {
         .hazards
         .iter()
         .map(|(id, text)| format!("HAZARD: {text} (--accept {id})"));
+    let volumes = plan
+        .removed
+        .iter()
+        .filter_map(|object| object.strip_prefix("volume "));
     Ok(Preview {
         lines: deleted.chain(kept).chain(hazards).collect(),
+        volumes: volumes.map(str::to_owned).collect(),
         hazards: plan.hazards,
     })
 }

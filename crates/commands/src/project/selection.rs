@@ -101,14 +101,7 @@ pub(crate) fn apply(
             };
             let is_env = matches!(args.command, super::ProjectCommand::Env(_));
             check_new_name(name.strip_suffix("-*").filter(|_| is_env).unwrap_or(&name))?;
-            if is_env
-                || matches!(
-                    args.command,
-                    super::ProjectCommand::Rename(_) | super::ProjectCommand::Run(_)
-                )
-            {
-                *args.sources = flags.sources();
-            }
+            *args.sources = flags.sources();
             if flags.environment.is_some() && flags.name.is_none() {
                 args.environment = flags.sources().lasting_environment().map(str::to_owned);
             }

@@ -33,6 +33,7 @@ const MAY_KNOW: &[(&str, &[&str])] = &[
         "shoal-manager",
         &[
             "shoal-acme",
+            "shoal-api-types",
             "shoal-raft-store",
             "shoal-transport",
             "shoal-types",

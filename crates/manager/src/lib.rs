@@ -55,6 +55,7 @@ mod routing;
 mod schedule;
 #[cfg(test)]
 mod testing;
+pub mod time_zone;
 mod traffic;
 mod transfer;
 mod usage;
@@ -77,6 +78,7 @@ pub use confine::{
 pub use control::{
     ClusterSettings, Control, ControlError, DryRun, FoundLogs, LogEvent, RestorePlan,
     RestoreRequest, RootSettings, Rotation, Snapshots, Unavailable, new_unlock_key,
+    resolve_forward_auth,
 };
 pub use coverage::{
     rules::backup_rules,
@@ -96,7 +98,7 @@ pub use routing::{RunningTasks, maintenance_of};
 // The types in the results of `Control`, so that its users need not depend on the store.
 pub use shoal_raft_store::{
     Applied, Commit, Commits, DataKey, KeyError, ObjectChange, RaftTuning, RecvError, State,
-    StoreStats,
+    StoreStats, migrate::is_earlier_record,
 };
 use shoal_types::text::error_chain;
 pub use usage::{ClusterUsage, NodeReport, ServiceHistory};

@@ -33,7 +33,7 @@ use shoal_raft_store::{Change, Command, ObjectChange, Rejection, State};
 use shoal_types::{
     Desired, NodeId, ServiceId, TaskId, TaskState, TaskStatus, Timestamp, Version,
     database::allows_many_writers,
-    object::{EndpointAtBirth, Kind, Service, Task, TaskSlot, UpdateState, UpdateStatus},
+    object::{AnyNamed, EndpointAtBirth, Service, Task, TaskSlot, UpdateState, UpdateStatus},
     spec::TaskRoute,
 };
 
@@ -182,12 +182,13 @@ impl Planner {
             }
             ObjectChange::Network { .. } | ObjectChange::Cluster { .. } => self.retry = true,
             ObjectChange::Named { before, after } => {
-                let restores = before
-                    .iter()
-                    .chain(after)
-                    .filter(|object| object.kind() == Kind::ProjectRestore);
-                self.stacks
-                    .extend(restores.map(|restore| restore.name().to_owned()));
+                for object in before.iter().chain(after) {
+                    if let AnyNamed::Project(project) = object
+                        && project.body.restore.is_some()
+                    {
+                        self.stacks.insert(project.name.clone());
+                    }
+                }
             }
         }
     }
@@ -596,7 +597,7 @@ fn new_task(draft: &Draft, service: &Service, slot: TaskSlot, rng: &mut impl Rng
         },
         endpoint: EndpointAtBirth {
             mode: service.spec.endpoint.mode,
-            ports: service.spec.endpoint.ports.clone(),
+            ports: service.ports().to_vec(),
         },
         ..Task::new(
             draft.new_task_id(rng),
@@ -607,7 +608,7 @@ fn new_task(draft: &Draft, service: &Service, slot: TaskSlot, rng: &mut impl Rng
 
     let run = service.extensions.runs.active();
     task.extensions.run = run.map_or(0, |run| run.number);
-    task.extensions.routes = TaskRoute::of(&service.spec.extensions.routes);
+    task.extensions.routes = TaskRoute::of(service.routes());
     let confined = &service.spec.extensions.confined;
     task.extensions.confined.clone_from(confined);
     task.extensions.compose = service.spec.extensions.compose;

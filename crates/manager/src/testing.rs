@@ -122,3 +122,16 @@ pub(crate) fn cluster_changes() -> Vec<Change> {
         network(3, "front", false),
     ]
 }
+
+/// Returns the command that holds a service, without the checks of a request.
+pub(crate) fn hold(
+    state: &shoal_raft_store::State,
+    id: ServiceId,
+    hold: &shoal_types::object::project::Hold,
+) -> Vec<Change> {
+    let stack = shoal_types::spec::stack_of(&state.service(&id).unwrap().spec.labels).unwrap();
+    let edit = |name| state.edit_project(name, |own| own.hold = Some(Box::new(hold.clone())));
+    let edits = hold.projects(stack).into_iter().filter_map(edit);
+    let held = Some(hold.effect());
+    edits.chain([Change::SetServiceHeld { id, held }]).collect()
+}

@@ -45,7 +45,7 @@ pub use peers::{Lane, Line, NoPeers, Peer, PeerError, Peers, SnapshotBody};
 pub use router::Router;
 pub use shoal_state::{
     AddressOwner, Applied, Change, Command, ObjectChange, Rejection, State, StoredObject, Table,
-    VolumeChange, specs_of,
+    VolumeChange, migrate, specs_of,
 };
 
 pub use stalls::STALL_WINDOW;

@@ -11,6 +11,7 @@ use shoal_types::{
         AnyNamed, Cluster, Config, ContainerAttachment, Endpoint, Kind, LeaseId, ManagerStatus,
         Network, NetworkAttachment, Node, NodeDescription, NodeStatus, RunStep, Secret, Service,
         Task, UpdateStatus, VolumeClaim,
+        project::{Held, ProjectField},
     },
     spec::{GenericResource, NodeSpec, ServiceSpec},
 };
@@ -250,9 +251,39 @@ pub enum Change {
     /// Like `CreateService`, for a service from a backup. It keeps its previous spec, its published
     /// ports and its spec versions, which must be lower than the state's version.
     ImportService(Box<Service>),
+
+    /// Sets fields of a project; see [`State::edit_project`](crate::State::edit_project). Rejected
+    /// if another command has changed the project since `version`.
+    EditProject {
+        name: String,
+        version: Version,
+        fields: Vec<ProjectField>,
+    },
+    /// Holds or releases a service, and ends a hold that no longer affects any. Rejected if a port
+    /// or host that the service gets back is taken.
+    SetServiceHeld {
+        id: ServiceId,
+        held: Option<Held>,
+    },
+    /// Replaces specs that have the [hold of an earlier release](crate::migrate), without an update.
+    MigrateService {
+        id: ServiceId,
+        version: Version,
+        spec: Box<ServiceSpec>,
+        previous: Option<Box<ServiceSpec>>,
+        held: Option<Held>,
+    },
 }
 
 impl Change {
+    /// Returns whether the change needs [`FeatureLevel::PROJECTS`] on all managers.
+    pub fn concerns_project(&self) -> bool {
+        matches!(
+            self,
+            Self::EditProject { .. } | Self::SetServiceHeld { .. } | Self::MigrateService { .. }
+        )
+    }
+
     /// Returns the change that creates `object`.
     pub fn create_named(object: impl Into<AnyNamed>) -> Self {
         let object = object.into();

@@ -123,6 +123,8 @@ extensions! {
         340 => declines_backups: bool;
         /// For each stack, the existing volumes that its services last mounted as external ones.
         341 => external_volumes: BTreeMap<String, std::collections::BTreeSet<String>>;
+        /// The log has a command about a project, which managers of the previous release cannot read.
+        342 => stores_projects: bool;
     }
 
     /// Extension fields of a [`Node`](crate::object::Node).
@@ -213,6 +215,8 @@ extensions! {
         6 => asleep: bool;
         /// The number of replicas that autoscaling chose. It is outside the spec, so that a rollback is not affected.
         7 => scaled_to: Option<u64>;
+        /// Set if the [hold](crate::object::project::Hold) of its project affects the service.
+        8 => held: Option<crate::object::project::Held>;
     }
 
     /// Extension fields of a [`ServiceSpec`](crate::spec::ServiceSpec).
@@ -330,7 +334,7 @@ extensions! {
         197 => shrinkage: Option<Box<crate::object::Shrinkage>>;
         /// In the record of the cluster's backups, a recent backup of another cluster.
         200 => rival: Option<Box<crate::wire::backup::Backup>>;
-        /// The stack of this record is a fork.
+        /// In an [earlier](crate::object::earlier) record of a stack, its origin.
         260 => fork: Option<Box<crate::object::Fork>>;
         /// What is needed to repeat a recorded deployment with other images.
         261 => recipe: Option<Box<crate::object::Recipe>>;

@@ -59,6 +59,8 @@ impl FeatureLevel {
     pub const FLOOR: Self = Self(11);
     /// Nodes enforce the guards that protect data and credentials by default.
     pub const GUARDS: Self = Self(12);
+    /// Managers store projects and holds. Workers need nothing for that.
+    pub const PROJECTS: Self = Self(12);
     /// The highest level that this build supports.
     pub const CURRENT: Self = Self::GUARDS;
 }

@@ -4,6 +4,7 @@ pub(crate) mod alert;
 mod backup;
 pub(crate) mod certificate;
 pub(crate) mod deployment;
+pub mod earlier;
 mod fault;
 mod follow;
 mod fork;
@@ -40,7 +41,7 @@ pub use backup::{
     PROJECT_BACKUP, RecoveryFile, Shrinkage,
 };
 pub use fault::{FaultKind, NodeFault};
-pub use follow::{Attempt, FollowState, FollowedGit, Following, Pause, Revision, Tried};
+pub use follow::{Attempt, FollowedGit, Following, Pause, Revision, Tried};
 pub use fork::{Fork, ForkPhase, ForkPurpose, ForkedVolume};
 pub use history::{HistoryEntry, HistoryResult, SourceCommit};
 pub use homes::{HomesState, Membership};
@@ -48,8 +49,8 @@ pub use lifecycle::Activity;
 pub use maintenance::MaintenanceState;
 pub use operation::{OperationOutcome, OperationPhase, OperationSource, VolumeOperation};
 pub use point::{
-    Point, PointCause, PointSource, PointState, RestorePhase, RestoreProgress, RestoreState,
-    RestoredVolume, SavedProject,
+    Point, PointCause, PointSource, PointState, RestorePhase, RestoreProgress, RestoredVolume,
+    SavedProject,
 };
 pub use recovery::Recovery;
 pub use replication::{FailoverRecord, ReplicaState, ReplicatedVolume, Replication, SnapshotId};
@@ -59,11 +60,11 @@ pub use runs::{Run, RunOutcome, RunStep, Runs};
 use serde::{Deserialize, Serialize};
 pub use stack::{
     ApiListeners, Expiry, PurgeReport, PurgeRequest, PurgeVerdict, StackData, StackRemoval,
-    StackState,
 };
 pub use token::{AccessRole, Grant, InvalidGrant, TokenState};
 pub use updates::{Candidate, CandidateStage, ImageWatch, Recipe, RecipeService, UpdatePolicy};
 
+use self::project::Held;
 pub use self::{
     certificate::*, deployment::*, meta::Meta, named::*, router_settings::*, volume::*,
 };
@@ -348,18 +349,47 @@ pub struct Service {
 
 impl Service {
     /// Returns the number of replicas after autoscaling, or `None` unless the mode is replicated. A service that is asleep
-    /// runs this many when it wakes.
+    /// runs this many when it wakes. One that is held has none.
     pub fn replicas(&self) -> Option<u64> {
         let ServiceMode::Replicated { replicas } = self.spec.mode else {
             return None;
         };
         Some(match &self.spec.extensions.autoscale {
+            _ if self.is_held() => 0,
             // A service that a user has scaled to zero stays stopped.
             Some(autoscale) if replicas > 0 => {
                 autoscale.bound(self.extensions.scaled_to.unwrap_or(replicas))
             }
             _ => replicas,
         })
+    }
+
+    /// Returns whether a hold of its project keeps the service without tasks.
+    pub fn is_held(&self) -> bool {
+        matches!(self.extensions.held, Some(Held::Stopped | Held::Withdrawn))
+    }
+
+    /// Returns whether the ports and routes of the spec are in effect.
+    pub fn is_published(&self) -> bool {
+        matches!(self.extensions.held, None | Some(Held::Stopped))
+    }
+
+    /// Returns the ports that the service requests.
+    pub fn ports(&self) -> &[PortConfig] {
+        if self.is_published() {
+            &self.spec.endpoint.ports
+        } else {
+            &[]
+        }
+    }
+
+    /// Returns the routes that lead to the service.
+    pub fn routes(&self) -> &[crate::spec::Route] {
+        if self.is_published() {
+            &self.spec.extensions.routes
+        } else {
+            &[]
+        }
     }
 }
 

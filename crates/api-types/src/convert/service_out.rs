@@ -45,6 +45,8 @@ pub fn service(
         service_status: None,
         job_status: job.then(|| job_status(service)),
         asleep: service.extensions.asleep,
+        held: service.extensions.held,
+        hold: None,
         autoscale: autoscale_status(service),
     }
 }

@@ -10,7 +10,7 @@ use shoal_types::{
     behavior::{ImageTraits, LossKind},
     object::{
         Sensitive,
-        project::{Action, Remedy},
+        project::{Action, Held, Hold, Remedy},
     },
 };
 
@@ -105,7 +105,7 @@ described! {
     f32, f64 => Schema::Number;
     String, Sensitive, ErrorCode => Schema::String;
     Time => Schema::Time;
-    AccessRole, Action, CertificateState, Condition, DeploymentOutcome, LossKind, Remedy, RouteState
+    AccessRole, Action, CertificateState, Condition, DeploymentOutcome, Held, LossKind, Remedy, RouteState
         => Schema::Enum(variants::<Self>);
 
     ErrorBody => Schema::Object {
@@ -116,6 +116,24 @@ described! {
             Field::new::<ErrorCode>("code", "omitempty", "The error, for programs."),
             Field::new::<String>("field", "omitempty", "The request field at fault."),
             Field::new::<ObjectRef>("object", "omitempty", "The object that was not found."),
+        ],
+    };
+    Hold => Schema::Object {
+        name: "Hold",
+        doc: "Why services of a project have no tasks.",
+        fields: &[
+            Field::new::<String>("cause", "", "`stopped`, `renaming`, `renamed` or `migrating`."),
+            Field::new::<String>("from", "omitempty", "The old name in an unfinished rename."),
+            Field::new::<String>("to", "omitempty", "The new name in a rename."),
+            Field::new::<String>("phase", "omitempty", "`copying`, `copied`, `undoing` or `cancelling`."),
+            Field::new::<String>(
+                "data",
+                "omitempty",
+                "A renamed project's data is `earlier` or `later` than that of `to`, or `incomplete`.",
+            ),
+            Field::new::<String>("origin", "omitempty", "Identifies the Docker host of a migration."),
+            Field::new::<String>("source", "omitempty", "The address of that host."),
+            Field::new::<Vec<String>>("variables", "omitempty", "The IDs of the migration's variables."),
         ],
     };
     ImageTraits => Schema::Object {

@@ -1,5 +1,7 @@
 //! Services and their specs (moby `api/types/swarm/{service,task,container}.go`).
 
+use shoal_types::object::project::{Held, Hold};
+
 use super::{
     common::{Map, Version, object},
     json::base64_bytes,
@@ -24,6 +26,12 @@ object! {
         job_status: Option<JobStatus> = "JobStatus" omitempty;
         /// The service is scaled to zero until its routes get a request. Docker lacks this field.
         asleep: bool = "Asleep" omitempty;
+        /// Present if a hold of its project affects the service. A `stopped` one has no tasks, an
+        /// `unpublished` one has no ports or routes, and a `withdrawn` one has neither. Docker
+        /// lacks this field.
+        held: Option<Held> = "Held" omitempty;
+        /// Present if its project has a hold. Docker lacks this field.
+        hold: Option<Hold> = "Hold" omitempty;
         /// Present if the service is autoscaled. Docker lacks this field.
         autoscale: Option<AutoscaleStatus> = "Autoscale" omitempty;
     }
@@ -456,10 +464,21 @@ impl Service {
         status.map_or(&UpdateState::Unset, |status| &status.state)
     }
 
-    /// The desired number of replicas of a replicated service, after autoscaling.
+    /// The desired number of replicas of a replicated service, after autoscaling and holds.
     pub fn replicas(&self) -> Option<u64> {
         let scaled = self.autoscale.map(|autoscale| autoscale.replicas);
-        scaled.or_else(|| self.spec.mode.replicas())
+        let count = scaled.or_else(|| self.spec.mode.replicas())?;
+        Some(if self.is_held() { 0 } else { count })
+    }
+
+    /// Returns whether a hold of its project keeps the service without tasks.
+    pub fn is_held(&self) -> bool {
+        matches!(self.held, Some(Held::Stopped | Held::Withdrawn))
+    }
+
+    /// Returns whether the ports and routes of the spec are in effect.
+    pub fn is_published(&self) -> bool {
+        matches!(self.held, None | Some(Held::Stopped))
     }
 }
 

@@ -8,6 +8,7 @@ use shoal_api_types::{
     convert::{container_options::port_addresses, options},
     wire::{Mount, NetworkCreate, Node, SecretSpec, VariableChange},
 };
+use shoal_project::model::{history::History, stack::Stack};
 use shoal_project::{
     model::{
         hazard::Hazard,
@@ -17,7 +18,6 @@ use shoal_project::{
     plan::safety,
     text::human,
 };
-use shoal_types::object::project::MIGRATION_LABEL;
 
 use super::{
     checks::{check_volumes, docker_mounts, objections, surroundings},
@@ -128,10 +128,11 @@ pub(super) async fn make(
     storage.successors.clone_from(&target.successors);
     for name in names {
         check_new_name(name)?;
+        History::read(api, &Stack(name)).await?.check_holds()?;
         let mut own = services
             .iter()
             .filter(|service| service.spec.labels.get(NAMESPACE) == Some(name));
-        if own.any(|service| service.spec.labels.get(MIGRATION_LABEL) != Some(&target.origin)) {
+        if own.any(|service| !target.holds(service)) {
             return Err(CliError::message(format!(
                 "the cluster already has a stack {name}, which is never overwritten. Remove it, or name only the other projects"
             )));

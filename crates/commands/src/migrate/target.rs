@@ -9,14 +9,13 @@ use shoal_api_types::{
 use shoal_image_name::digest::Digest;
 use shoal_project::{
     model::{
-        held::{self, Cause},
         stack::Stack,
         step::{Step, Submission},
     },
     ops::adopt,
     run::{lease::Lease, retry::retry},
 };
-use shoal_types::object::project::{MIGRATION_LABEL, MIGRATION_SOURCE_LABEL};
+use shoal_types::object::project::{Hold, Migration};
 
 use super::{
     MigrateArgs, decode,
@@ -141,7 +140,8 @@ impl<'a> Target<'a> {
     }
 
     pub(super) fn holds(&self, service: &Service) -> bool {
-        service.spec.labels.get(MIGRATION_LABEL) == Some(&self.origin)
+        service.held.is_some()
+            && matches!(&service.hold, Some(Hold::Migrating(own)) if own.origin == self.origin)
     }
 
     /// Creates everything that could be refused, so that no refusal comes after the stop.
@@ -193,23 +193,23 @@ impl<'a> Target<'a> {
         let mut earlier = self.services(&project.entry.project).await?;
         earlier.retain(|service| self.holds(service));
         project.entry.variables = variables::store(self.session, project, &earlier).await?;
+        // The services get no ports or routes, which would take the traffic of a Docker on the
+        // same server.
+        let hold = Hold::Migrating(Migration {
+            origin: self.origin.clone(),
+            source: self.source.clone(),
+            variables: project.entry.variables.clone(),
+        });
         let mut steps = Vec::new();
         for start in &mut project.entry.starts {
             start.spec = Submission::new(None, start.spec.clone()).bind(|kind, name| {
                 let found = ids.iter().find(|other| other.0 == kind && other.1 == name);
                 found.map(|other| other.2.clone())
             });
-            let mut spec = held::hold(&start.spec, Cause::Migration(&self.origin));
-            spec.labels
-                .insert(MIGRATION_SOURCE_LABEL.to_owned(), self.source.clone());
-            spec.labels.insert(
-                variables::LABEL.to_owned(),
-                project.entry.variables.join(","),
-            );
             let old = earlier
-                .extract_if(.., |old| old.spec.name == spec.name)
+                .extract_if(.., |old| old.spec.name == start.spec.name)
                 .next();
-            steps.push(Step::hold(old.as_ref(), spec));
+            steps.push(Step::hold(old.as_ref(), start.spec.clone(), hold.clone()));
         }
 
         steps.extend(earlier.into_iter().map(Box::new).map(Step::Remove));
@@ -243,7 +243,7 @@ impl<'a> Target<'a> {
         )))
     }
 
-    /// Gives each service that is still held its real spec.
+    /// Releases each service that is still held.
     pub(super) async fn start(&self, lease: &Lease, entry: &Entry) -> Result {
         let (services, mut steps) = (self.services(&entry.project).await?, Vec::new());
         for start in &entry.starts {

@@ -2,7 +2,7 @@ mod sameness;
 
 use serde_json::{Value, json};
 use shoal_project::{
-    model::{desired::Desired, existing, held, spec, stack::Stack},
+    model::{desired::Desired, existing, spec, stack::Stack},
     translate::migrated,
 };
 
@@ -127,20 +127,6 @@ fn mounts_of_dockers_socket_and_data_are_hazards() {
             "{path}"
         );
     }
-}
-
-#[test]
-fn a_held_service_has_no_tasks_or_ports() {
-    let mut web = container("web", true, json!([]));
-    web["HostConfig"]["PortBindings"] = json!({"80/tcp": [{"HostPort": "8080"}]});
-    let mut spec = convert(&survey(vec![web]), &[]).0.services.remove(0).spec;
-    assert_eq!(spec.ports()[0].published_port, 8080);
-
-    spec.labels
-        .insert("shoal.volumes".to_owned(), "follow".to_owned());
-    let held = held::hold(&spec, held::Cause::Migration("old"));
-    assert_eq!(held.labels["shoal.volumes"], "follow");
-    assert_eq!((held.mode.replicas(), held.ports().len()), (Some(0), 0));
 }
 
 #[test]

@@ -2,6 +2,7 @@
 //! their IDs, which change with the value, so a value that the user has set is never removed.
 
 use shoal_api_types::wire::{Service, Variable, VariableChange, VariableUpdate};
+use shoal_types::object::project::Hold;
 
 use super::plan::Project;
 use crate::{
@@ -9,14 +10,13 @@ use crate::{
     session::Session,
 };
 
-/// The label of a held service with those IDs, separated by commas. The journal has no entry yet.
-pub(super) const LABEL: &str = "shoal-stack.migration-variables";
-
+/// Returns the IDs in the hold of `services`. The journal has no entry yet.
 pub(super) fn recorded(services: &[Service]) -> Vec<&str> {
-    let lists = services
-        .iter()
-        .filter_map(|service| service.spec.labels.get(LABEL));
-    lists.flat_map(|list| list.split_terminator(',')).collect()
+    let lists = services.iter().filter_map(|service| match &service.hold {
+        Some(Hold::Migrating(own)) => Some(&own.variables),
+        _ => None,
+    });
+    lists.flatten().map(String::as_str).collect()
 }
 
 fn removals(stored: Vec<Variable>, ids: &[&str]) -> Vec<VariableChange> {
@@ -89,7 +89,8 @@ mod tests {
 
     #[test]
     fn only_the_values_of_the_migration_are_removed() {
-        let held: Vec<Service> = typed(json!([{"Spec": {"Labels": {LABEL: "a,b"}}}]));
+        let held: Vec<Service> =
+            typed(json!([{"Hold": {"cause": "migrating", "variables": ["a", "b"]}}]));
         let stored = json!([{"ID": "b", "Spec": {"Name": "OWN"}}, {"ID": "c"}]);
 
         let changes = removals(typed(stored), &recorded(&held));

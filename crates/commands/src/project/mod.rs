@@ -25,7 +25,7 @@ mod similar;
 
 use clap::{Args, Subcommand};
 use shoal_api_types::wire::{Service, Variable};
-use shoal_project::model::{held, stack::Stack, survey::labelled_activity};
+use shoal_project::model::{stack::Stack, survey::held_activity};
 use shoal_types::object::project::Action;
 
 use crate::{
@@ -205,13 +205,13 @@ impl Project<'_> {
             return Err(self.not_deployed());
         }
         // A command must not run on outdated or incomplete data. A stopped project has neither.
-        if services.iter().any(|own| held::is_held(&own.spec)) {
+        if services.iter().any(Service::is_held) {
             let all = self
                 .session
                 .api
                 .services(&Default::default(), false)
                 .await?;
-            labelled_activity(&self.name, &all)
+            held_activity(&self.name, &all)
                 .check(&self.name, Action::Deploy)
                 .map_err(CliError::Message)?;
         }

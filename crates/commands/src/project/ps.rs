@@ -8,7 +8,7 @@ use shoal_api_types::{
     wire::{Node, NodeState, Service, Task, TaskState},
 };
 use shoal_project::{
-    model::{held, reference, spec::idle_reason},
+    model::{reference, spec::idle_reason},
     run::expiry,
     text::{human, printable},
 };
@@ -98,8 +98,6 @@ pub(super) async fn run(project: &Project<'_>, args: &PsArgs) -> Result {
     for service in project.select(&services, &args.names)? {
         let short = project.short_name(&service.spec.name);
         let mut entries = entries(service, &tasks, &nodes, shows_ended);
-        // A stopped job keeps a task that no node accepts.
-        entries.retain(|entry| !(held::is_held(&service.spec) && entry.task.node_id.is_empty()));
         if entries.is_empty() {
             notes.push(format!("{short}: {}", idle_reason(service)));
         }

@@ -158,8 +158,12 @@ async fn update(session: &Session, args: &args::UpdateArgs) -> Result {
     let auth = registry_auth(session, spec, common.with_registry_auth)?;
     let ask = args.image.is_some() && !common.no_resolve_image;
     let warning = pin_image(api, spec, ask, auth.as_deref()).await;
-    let call = api
-        .update_service(&service)
+    let call = if args.common.replicas.is_some() {
+        api.scale_service(&service)
+    } else {
+        api.update_service(&service)
+    };
+    let call = call
         .registry_auth(auth.as_deref())
         .query("registryAuthFrom", if auth.is_none() { "spec" } else { "" })
         .query("rollback", if args.rollback { "previous" } else { "" });
@@ -258,7 +262,7 @@ async fn scale_one(api: &Client, service: &str, count: u64) -> Result {
             "scale can only be used with replicated or replicated-job mode",
         ));
     }
-    output::warnings(api.update_service(&service).await?.warnings);
+    output::warnings(api.scale_service(&service).await?.warnings);
     Ok(())
 }
 

@@ -6,7 +6,7 @@ use shoal_project::{
     model::{
         desired::Desired,
         stack::{Stack, check_new_name},
-        survey::labelled_activity,
+        survey::held_activity,
         variables,
     },
     plan::steps::{self, Mode},
@@ -89,7 +89,7 @@ pub(crate) async fn run(session: &Session, args: &DeployArgs) -> Result {
         async { Ok(cx.services(&Default::default(), false).await?) }
     )?;
     outside.add_data(&mut existing);
-    labelled_activity(&name, &all_services)
+    held_activity(&name, &all_services)
         .check(&name, Action::Deploy)
         .map_err(CliError::Message)?;
     cx.notes(migrated::keep_in_stack(&mut deployment.desired, &existing));

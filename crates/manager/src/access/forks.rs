@@ -4,7 +4,7 @@
 use shoal_raft_store::State;
 use shoal_types::{
     Allow,
-    object::{AccessRole, Fork, ForkPurpose, Grant, kind},
+    object::{AccessRole, Fork, ForkPurpose, Grant},
 };
 
 use super::{Denial, narrow};
@@ -14,16 +14,11 @@ use super::{Denial, narrow};
 /// A token becomes a token for the rehearsal that it has created. Until then, the rehearsal's name
 /// selects its source.
 pub fn select(state: &State, grant: &Grant, token: &str, stack: &str) -> Result<Grant, Denial> {
-    // The record outlasts the fork, so that its creator can read why it has ended.
-    let record = state.get_by_name::<kind::StackRecord>(stack);
-    let is_own = record.is_some_and(|record| {
-        record.name == stack
-            && record
-                .extensions
-                .fork
-                .iter()
-                .any(|fork| is_rehearsal_of(fork, token))
-    });
+    // The origin outlasts the fork, so that its creator can read why it has ended.
+    let origin = state
+        .project(stack)
+        .and_then(|own| own.body.origin.as_deref());
+    let is_own = origin.is_some_and(|fork| is_rehearsal_of(fork, token));
 
     match Fork::rehearsed(stack).filter(|source| grant.covers(source)) {
         Some(_) if is_own => Ok(Grant {
@@ -87,13 +82,10 @@ pub fn check_source(grant: &Grant, source: &str) -> Result<(), Denial> {
 
 #[cfg(test)]
 mod tests {
-    use shoal_raft_store::{Change, Command};
+    use shoal_raft_store::Command;
     use shoal_types::{
-        Id, Timestamp, Version,
-        object::{
-            ForkPurpose::{Debugging, Preview, Rehearsal},
-            StackRecord, StackState,
-        },
+        Timestamp, Version,
+        object::ForkPurpose::{Debugging, Preview, Rehearsal},
     };
 
     use super::*;
@@ -121,11 +113,9 @@ mod tests {
     #[test]
     fn only_its_creator_selects_a_rehearsal() {
         assert_eq!(Fork::rehearsal_name("pr-1", 255), REHEARSAL);
-        let mut record =
-            StackRecord::new(Id::from_random([1; 17]), REHEARSAL, StackState::default());
-        record.extensions.fork = Some(Box::new(fork("pr-1", Rehearsal)));
+        let origin = Some(Box::new(fork("pr-1", Rehearsal)));
         let (mut state, at) = (State::default(), Timestamp::EPOCH);
-        let changes = vec![Change::create_named(record)];
+        let changes = Vec::from_iter(state.edit_project(REHEARSAL, |own| own.origin = origin));
         state.apply(Version(1), &Command { at, changes }).unwrap();
 
         for (own, token, stack, expected) in [

@@ -90,7 +90,7 @@ impl Allocator {
         if spec.mode == EndpointMode::Vip {
             networks.extend(service.spec.task.networks.iter().map(|n| n.network));
         }
-        if publishes_ingress(&spec.ports) {
+        if publishes_ingress(service.ports()) {
             networks.push(ingress(state)?.id);
         }
         for id in networks {

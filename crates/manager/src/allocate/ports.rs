@@ -18,7 +18,7 @@ pub(super) fn ports(
     service: &Service,
     old: &[PortConfig],
 ) -> Result<Vec<PortConfig>, AllocateError> {
-    let requested = &service.spec.endpoint.ports;
+    let requested = service.ports();
     let mut ports: Vec<PortConfig> = Vec::new();
     for wanted in requested {
         let mut port = wanted.clone();

@@ -13,6 +13,7 @@ use shoal_types::{
         AnyNamed, PROJECT_BACKUP, kind,
         project::{Action, Activity, Verdict},
     },
+    object::{Named, project::ProjectState},
     spec::{BackupTimes, check_stack_name, stack_of},
 };
 
@@ -191,19 +192,14 @@ pub(super) fn max_wait(is_requested: bool) -> Duration {
 /// Returns whether a run waits, because the project is between two states.
 pub(crate) fn must_wait(state: &State, stack: &str, is_requested: bool, now: Timestamp) -> bool {
     let age = |time: Timestamp| now.since(past(time, now));
-    // No activity that labels record delays a backup, so the services need not be read.
+    // No hold delays a backup, so the services need not be read.
     let leased = deployments::is_running(state, stack, now).then_some(Activity::Deploying);
     let awaited = activity::of_records(state, stack)
         .chain(leased)
         .filter(|own| own.verdict(stack, Action::Backup) == Verdict::Wait)
         .filter_map(|own| {
             Some(match own {
-                Activity::Restoring => {
-                    state
-                        .get_by_name::<kind::ProjectRestore>(stack)?
-                        .meta
-                        .updated_at
-                }
+                Activity::Restoring => state.restore_of(stack)?.updated_at,
                 _ => state.get_by_name::<kind::Lease>(stack)?.meta.created_at,
             })
         });
@@ -224,7 +220,9 @@ pub(super) fn has_same_specs(before: &State, after: &State, stack: &str) -> bool
         let lasting = state
             .services_in_stack(stack)
             .filter(|own| !own.spec.is_one_off());
-        lasting.map(|own| (own.id, own.spec_version)).collect()
+        lasting
+            .map(|own| (own.id, own.spec_version, own.extensions.held))
+            .collect()
     };
     versions(before) == versions(after)
 }
@@ -242,7 +240,6 @@ pub(super) fn objects(state: &State, stack: &str) -> State {
         ids.insert(deployment.id.erase());
         ids.extend(deployment.body.files.iter().copied());
     }
-    ids.extend(deployments::data::config(state, stack).map(|config| config.id.erase()));
     let secrets = state
         .list_in_stack::<kind::Secret>(stack)
         .filter(|own| !own.extensions.replaced);
@@ -266,7 +263,21 @@ pub(super) fn objects(state: &State, stack: &str) -> State {
         StoredObject::Named(other) => ids.contains(&other.id()),
         other => matches!(other, StoredObject::Cluster(_) | StoredObject::Node(_)),
     });
-    State::restore(state.version(), objects)
+
+    // The keys and logins of its source belong only in the cluster's backup.
+    let project = state.project(stack).map(|own| Named {
+        body: ProjectState {
+            hold: own.body.hold.clone(),
+            data: own.body.data.clone(),
+            ..ProjectState::default()
+        },
+        ..Named::clone(own)
+    });
+    let project = project.filter(|own| own.body != ProjectState::default());
+    State::restore(
+        state.version(),
+        objects.chain(project.map(|own| StoredObject::Named(own.into()))),
+    )
 }
 
 /// Returns a number that changes when the project no longer matches a capture of `names`.
@@ -276,7 +287,7 @@ pub(super) fn fingerprint(state: &State, stack: &str, names: &[String]) -> u64 {
         .services_in_stack(stack)
         .filter(|own| !own.spec.is_one_off())
     {
-        (service.id, service.spec_version.0).hash(hasher);
+        (service.id, service.spec_version.0, service.extensions.held).hash(hasher);
     }
     for secret in state.list_in_stack::<kind::Secret>(stack) {
         (secret.id, secret.meta.version.0).hash(hasher);

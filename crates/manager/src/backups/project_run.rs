@@ -90,7 +90,11 @@ impl Worker<'_> {
         }
 
         let at = captured.at;
-        let is_mixed = |state: &State| state.restore_of(stack).is_some_and(|own| own.is_mixed);
+        let is_mixed = |state: &State| {
+            state
+                .restore_of(stack)
+                .is_some_and(|own| own.progress.is_mixed)
+        };
         if is_mixed(&state) || is_mixed(&store.state()) {
             let reason = "its project is partly restored: see \"shoal status\"";
             let names = std::mem::take(&mut captured.volumes).into_keys();

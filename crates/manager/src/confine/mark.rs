@@ -10,7 +10,6 @@ use shoal_types::{
 };
 
 use super::rules::Confinement;
-use crate::projects::held;
 
 impl Confinement<'_> {
     /// Marks the volumes and images of `spec` for which the token has no exception. `stored` is the spec that it replaces.
@@ -163,9 +162,5 @@ fn everything(stack: &str, spec: &ServiceSpec) -> Confined {
             MountKind::Bind(_) | MountKind::Tmpfs(_) => {}
         }
     }
-
-    // The marks must still apply when an administrator starts the service.
-    mark.volumes.extend(held::stopped_mounts(spec, "volume"));
-    mark.images.extend(held::stopped_mounts(spec, "image"));
     mark
 }

@@ -3,10 +3,7 @@
 use shoal_raft_store::State;
 use shoal_types::{
     Allow,
-    object::{
-        Kind, kind,
-        project::{MIGRATION_SOURCE_LABEL, RENAME_LABEL},
-    },
+    object::{Kind, kind},
     spec::{
         ContainerSpec, DEFAULT_CAPABILITIES, EndpointSpec, ForwardAuth, Isolation, LogDriver,
         NetworkAttachmentSpec, Privileges, ProxyOptions, Route, STACK_LABEL, SeccompMode,
@@ -54,14 +51,6 @@ impl Confinement<'_> {
             self.labels(Kind::Service, labels)?;
         } else {
             self.new_object(state, Kind::Service, name, labels)?;
-        }
-        // These name another project or a host, and administrators act on them.
-        for label in [RENAME_LABEL, MIGRATION_SOURCE_LABEL] {
-            let old = stored.and_then(|stored| stored.spec.labels.get(label));
-            if labels.get(label).is_some_and(|new| Some(new) != old) {
-                let action = format_args!("set the label {label}");
-                return Err(self.refusal("Labels", action, "remove the label"));
-            }
         }
         self.task(state, task)?;
         if let Some(prefix) = shoal_types::anonymous::inherited_prefix(labels) {

@@ -3,7 +3,7 @@ use std::collections::BTreeSet;
 use shoal_raft_store::{Change, Command, State};
 use shoal_types::{
     Allow, ConfigId, Id, SecretId, Timestamp, Version,
-    object::{Config, File, Fork, Kind, Secret, StackRecord},
+    object::{Config, File, Fork, Kind, Secret},
     spec::{
         Bind, FileReference, InterfaceSysctl, LanDriver, LogDriver, Mount, MountKind,
         NetworkAttachmentSpec, NetworkSpec, PortConfig, Protocol, PublishMode, Route, STACK_LABEL,
@@ -574,9 +574,8 @@ fn a_copy_needs_the_exception_of_its_original() {
     ];
     fork.withheld = token("shop").withheld(&state, &rules, volumes.into_iter());
 
-    let mut record = StackRecord::new(Id::from_random([9; 17]), FORK, Default::default());
-    record.extensions.fork = Some(Box::new(fork));
-    let (at, changes) = (Timestamp::EPOCH, vec![Change::create_named(record)]);
+    let change = state.edit_project(FORK, |own| own.origin = Some(Box::new(fork)));
+    let (at, changes) = (Timestamp::EPOCH, Vec::from_iter(change));
     state.apply(Version(2), &Command { at, changes }).unwrap();
 
     let path = rules.path_volume("/srv/a".as_ref());

@@ -80,8 +80,7 @@ impl DryRun {
         stack: &str,
         request: LifetimeRequest,
     ) -> Result<(), ControlError> {
-        let id = Id::from_random(rng().random());
-        let changes = stacks::renew(&self.state, stack, id, request, self.state.clock());
+        let changes = stacks::renew(&self.state, stack, request, self.state.clock());
         changes
             .into_iter()
             .flatten()
@@ -106,6 +105,8 @@ impl DryRun {
             version,
             spec: Box::new(spec),
         })?;
+        // The forecast is about the service as it will run.
+        self.apply(Change::SetServiceHeld { id, held: None })?;
         // No allocator runs here. Clearing the endpoint releases the ports that the service no longer publishes.
         self.apply(Change::SetServiceEndpoint {
             id,

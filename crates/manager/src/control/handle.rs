@@ -106,6 +106,7 @@ impl Control {
                 Change::CreateService { id, .. } | Change::CreateServiceWith { id, .. } => {
                     Some(*id)
                 }
+                Change::ImportService(service) => Some(service.id),
                 _ => None,
             });
             changes.insert(0, Change::UseLease { id, creates });

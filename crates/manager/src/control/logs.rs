@@ -16,7 +16,7 @@ use futures_util::{
 use shoal_transport::{session, stream::Stream};
 use shoal_types::{
     NodeId, TaskId, Timestamp,
-    object::{Node, NodeState, kind},
+    object::{Node, NodeState},
     text::error_chain,
     wire::{FoundLine, LogSearch, Open, SearchFrame},
 };
@@ -105,10 +105,11 @@ impl Control {
     /// Returns when `stack` was last removed with its data, if the node may still have its logs.
     fn missed_removal(&self, node: NodeId, stack: &str) -> Option<Timestamp> {
         let state = self.store.state();
-        if let Some(record) = state.get_by_name::<kind::StackRecord>(stack)
-            && record.body.removal.is_some()
+        if let Some(removal) = state
+            .project(stack)
+            .and_then(|own| own.body.removal.as_ref())
         {
-            return Some(record.meta.created_at);
+            return Some(removal.started_at);
         }
         state
             .node(&node)?

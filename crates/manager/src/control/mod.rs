@@ -14,6 +14,7 @@ mod dry_run;
 mod error;
 mod failover;
 mod handle;
+mod hold;
 mod lease;
 mod logs;
 mod named;
@@ -34,6 +35,7 @@ pub(crate) mod validate;
 mod volume;
 
 pub(crate) use self::claims::Claims;
+pub use self::routes::resolve_forward_auth;
 pub use self::{
     cluster::{ClusterSettings, Rotation, new_unlock_key},
     dry_run::DryRun,

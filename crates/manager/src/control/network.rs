@@ -53,9 +53,7 @@ impl Control {
         let network = state.network(&id);
         if network.is_some_and(|network| network.spec.ingress) {
             let mut services = state.services();
-            if let Some(service) =
-                services.find(|s| allocate::publishes_ingress(&s.spec.endpoint.ports))
-            {
+            if let Some(service) = services.find(|s| allocate::publishes_ingress(s.ports())) {
                 return Err(ControlError::InUse {
                     kind: Kind::Network,
                     message: format!(

@@ -6,8 +6,8 @@ use shoal_raft_store::State;
 use shoal_transport::clock;
 use shoal_types::{
     ServiceId,
-    object::{AnyNamed, Secret, kind},
-    spec::{Route, ServiceMode, ServiceSpec},
+    object::{AnyNamed, Secret, Service, kind},
+    spec::{Route, ServiceMode, ServiceSpec, stack_of},
     text::error_chain,
 };
 
@@ -32,7 +32,7 @@ fn invalid(route: &Route, message: impl AsRef<str>) -> ControlError {
 pub(super) fn validate(state: &State, id: Option<ServiceId>, spec: &ServiceSpec) -> Checked {
     let routes = &spec.extensions.routes;
     let stored = id.and_then(|id| state.service(&id));
-    let stored = stored.map_or(&[][..], |service| &service.spec.extensions.routes);
+    let stored = stored.map_or(&[][..], |service| service.routes());
     if let Some(last) = routes.last() {
         if routes.len() > Route::MAX_PER_SERVICE {
             return Err(invalid(
@@ -124,6 +124,36 @@ pub(super) fn validate(state: &State, id: Option<ServiceId>, spec: &ServiceSpec)
     Ok(state.check_routes(id, spec)?)
 }
 
+/// Stores the full name of each authentication service. A service of the same stack takes
+/// precedence, and a name keeps its meaning after that service is removed.
+pub fn resolve_forward_auth(state: &State, current: Option<&Service>, spec: &mut ServiceSpec) {
+    let Some(stack) = stack_of(&spec.labels) else {
+        return;
+    };
+    let own_name = &spec.name;
+    let is_known = |name: &str| {
+        let stored = current
+            .iter()
+            .flat_map(|service| &service.spec.extensions.routes);
+        let mut stored = stored.filter_map(|route| route.proxy.forward_auth.as_ref());
+        name == own_name
+            || state.service_named(name).is_some()
+            || stored.any(|auth| auth.service == name)
+    };
+
+    let routes = spec.extensions.routes.iter_mut();
+    for auth in routes.filter_map(|route| route.proxy.forward_auth.as_mut()) {
+        let scoped = format!("{stack}_{}", auth.service);
+        // The stacks `shop` and `shop_sso` can both have a service named `shop_sso_login`.
+        let is_foreign = state
+            .service_named(&scoped)
+            .is_some_and(|other| stack_of(&other.spec.labels) != Some(stack));
+        if !is_foreign && (is_known(&scoped) || !is_known(&auth.service)) {
+            auth.service = scoped;
+        }
+    }
+}
+
 /// Checks that routers can reach the authentication service of `route`, which belongs to `spec`.
 fn check_forward_auth(state: &State, spec: &ServiceSpec, route: &Route) -> Checked {
     let Some(auth) = &route.proxy.forward_auth else {
@@ -135,6 +165,7 @@ fn check_forward_auth(state: &State, spec: &ServiceSpec, route: &Route) -> Check
     } else {
         state
             .service_named(name)
+            .filter(|service| service.is_published())
             .map(|service| -> &ServiceSpec { &service.spec })
     };
 

@@ -13,7 +13,11 @@ use super::{error::ControlError, handle::Control, validate};
 use crate::{
     allocate,
     confine::inherit_mark,
-    projects::{activity, checks::unmounted, follow},
+    projects::{
+        checks::unmounted,
+        follow,
+        holds::{self, OnHold},
+    },
 };
 
 impl Control {
@@ -29,7 +33,19 @@ impl Control {
         &self,
         id: ServiceId,
         version: Version,
+        spec: ServiceSpec,
+    ) -> Result<Applied, ControlError> {
+        self.update_held_service(id, version, spec, OnHold::Keep)
+            .await
+    }
+
+    /// Like [`Self::update_service`], and may release the service in the same command.
+    pub async fn update_held_service(
+        &self,
+        id: ServiceId,
+        version: Version,
         mut spec: ServiceSpec,
+        on_hold: OnHold,
     ) -> Result<Applied, ControlError> {
         let state = self.basis().await?;
         let service = state.existing_service(id)?;
@@ -47,12 +63,16 @@ impl Control {
             });
         }
         inherit_mark(stored, &mut spec);
-        validate::service(&state, Some(id), &spec)?;
+        validate::service(&state, Some(id), &holds::effective(service, &spec))?;
+        let release = holds::after_update(&state, service, &spec, on_hold)?;
         let ended = unmounted::ended_by_update(&state, service, &spec);
         self.keep_databases(&state, ended).await?;
         let spec = Box::new(spec);
-        self.propose(Change::UpdateServiceSpec { id, version, spec })
-            .await
+        let changes = [Change::UpdateServiceSpec { id, version, spec }];
+        let sent = self
+            .send(changes.into_iter().chain(release).collect())
+            .await;
+        sent.map_err(|error| self.explained(error))
     }
 
     /// Replaces the registry credentials of the service if it is still at `version`.
@@ -102,6 +122,9 @@ impl Control {
             let name = service.spec.name.clone();
             return Err(Rejection::NotScheduled { name }.into());
         }
+        if let Some(stack) = stack_of(&service.spec.labels).filter(|_| service.is_held()) {
+            return Err(holds::refusal(&state, stack));
+        }
         let number = service.extensions.runs.last + 1;
         let step = RunStep::Start { number, due: None };
         self.propose(Change::StepRuns { id, step }).await?;
@@ -114,19 +137,10 @@ impl Control {
         let ended = service.filter(|own| unmounted::is_ended(&state, own, |_| true));
         self.keep_databases(&state, ended).await?;
 
-        crate::backups::commit(&self.store, &|state| {
-            let stack = state
-                .service(&id)
-                .and_then(|own| stack_of(&own.spec.labels));
-            let mut changes = stack
-                .map(|own| activity::before_removal(state, own))
-                .unwrap_or_default();
-            if self.lease.is_none() {
-                changes.extend(follow::before_removal(state, id));
-            }
-            Ok(changes)
-        })
-        .await?;
+        if self.lease.is_none() {
+            crate::backups::commit(&self.store, &|state| Ok(follow::before_removal(state, id)))
+                .await?;
+        }
 
         // Its one-off commands would keep the stack's networks and secrets in use.
         let state = self.store.state();

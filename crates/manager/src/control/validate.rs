@@ -35,6 +35,7 @@ pub(crate) fn service(state: &State, id: Option<ServiceId>, spec: &ServiceSpec) 
         crate::projects::stacks::check_free(state, stack)?;
     }
     size(spec)?;
+    crate::projects::migrate::check_labels(state, id, spec)?;
     mode(spec.mode)?;
     constraints(state, id, spec)?;
     container(&spec.task.container)?;

@@ -6,7 +6,7 @@ use shoal_raft_store::State;
 use shoal_types::{
     coverage::{BackupRule, Selector},
     host_path,
-    object::{Service, Volume, kind},
+    object::{Service, Volume},
     spec::{TaskSpec, stack_of},
 };
 
@@ -30,8 +30,9 @@ pub(super) fn verdict(state: &State, selector: &Selector) -> Option<bool> {
 
 /// Returns whether the stack is a preview that no rule includes.
 pub(super) fn skips_preview(state: &State, stack: &str) -> bool {
-    let record = state.get_by_name::<kind::StackRecord>(stack);
-    let expiry = record.and_then(|record| record.body.expiry.as_ref());
+    let expiry = state
+        .project(stack)
+        .and_then(|own| own.body.expiry.as_ref());
     expiry.is_some_and(|expiry| expiry.skips_backups)
         && verdict(state, &Selector::Stack(stack.to_owned())) != Some(true)
 }

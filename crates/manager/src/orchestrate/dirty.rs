@@ -22,7 +22,7 @@ pub fn is_outdated(state: &State, service: &Service, task: &Task) -> bool {
     }
     let wanted = &service.spec.task;
     let endpoint = &service.spec.endpoint;
-    if task.endpoint.mode != endpoint.mode || task.endpoint.ports != endpoint.ports {
+    if task.endpoint.mode != endpoint.mode || task.endpoint.ports != service.ports() {
         return true;
     }
     // Credentials are needed only until the image is pulled.

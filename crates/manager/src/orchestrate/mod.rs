@@ -26,7 +26,7 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use shoal_types::{
     Desired,
-    object::{RestoreProgress, Task, TaskSlot},
+    object::{Task, TaskSlot},
     spec::stack_of,
 };
 
@@ -58,8 +58,13 @@ pub(crate) fn decide(view: &ServiceView<'_>) -> ServicePlan {
 fn decide_tasks(view: &ServiceView<'_>) -> ServicePlan {
     let restore =
         stack_of(&view.service.spec.labels).and_then(|stack| view.state.restore_of(stack));
-    if restore.is_some_and(RestoreProgress::stops_project) {
+    // The finished tasks of a job are the history of its runs.
+    let is_held_job = view.service.is_held() && view.service.spec.mode.is_job();
+    if is_held_job || restore.is_some_and(|own| own.progress.stops_project()) {
         return decide_stopped(view);
+    }
+    if view.service.is_held() {
+        return decide_removed(&view.tasks);
     }
     if let Some(schedule) = &view.service.spec.extensions.schedule {
         return cron::decide(view, schedule);

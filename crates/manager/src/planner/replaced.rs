@@ -14,8 +14,7 @@ use shoal_types::{
 pub(super) fn may_release(change: &ObjectChange) -> bool {
     match change {
         ObjectChange::Named {
-            before:
-                Some(AnyNamed::Deployment(_) | AnyNamed::LocalPoint(_) | AnyNamed::ProjectRestore(_)),
+            before: Some(AnyNamed::Deployment(_) | AnyNamed::LocalPoint(_) | AnyNamed::Project(_)),
             ..
         } => true,
         ObjectChange::Named { after, .. } => after.as_ref().is_some_and(AnyNamed::is_replaced),

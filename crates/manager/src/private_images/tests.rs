@@ -1,7 +1,7 @@
 use shoal_raft_store::{Change, Command};
 use shoal_types::{
-    Id, Timestamp, Version,
-    object::{Fork, StackRecord},
+    Timestamp, Version,
+    object::Fork,
     spec::{Role, STACK_LABEL, ServiceMode, ServiceSpec},
 };
 
@@ -143,15 +143,16 @@ fn new_credentials_reach_the_previous_spec_only_for_the_same_repository() {
 
 #[test]
 fn a_copy_has_only_the_grant_of_its_original() {
-    let mut record = StackRecord::new(Id::from_random([1; 17]), "copy", Default::default());
-    record.extensions.fork = Some(Box::new(Fork {
+    let origin = Some(Box::new(Fork {
         source: "shop".to_owned(),
         ..Fork::default()
     }));
     let mut changes = testing::cluster_changes();
     changes.extend([
         Change::CreateNode(Box::new(testing::node(4))),
-        Change::create_named(record),
+        State::default()
+            .edit_project("copy", |own| own.origin = origin)
+            .unwrap(),
     ]);
     for (number, stack, name) in [(1, "shop", "web"), (2, "copy", "web"), (3, "copy", "other")] {
         let (id, mut spec) = (service_id(number), Box::new(spec(number, IMAGE)));

@@ -1,7 +1,5 @@
 //! Deployments that have detached data.
 
-use shoal_types::object::kind;
-
 use super::{
     findings::{Findings, quoted},
     problem::ProblemKind,
@@ -10,9 +8,7 @@ use crate::projects::deployments::data;
 
 pub(super) fn check(findings: &mut Findings<'_>) {
     let state = findings.state;
-    let stacks = state
-        .list::<kind::Config>()
-        .filter_map(|config| data::owner(config));
+    let stacks = state.projects().map(|own| own.name.as_str());
     // `stack rm` leaves all volumes behind on purpose.
     for stack in stacks.filter(|stack| state.services_in_stack(stack).next().is_some()) {
         let entries = data::entries(state, stack);

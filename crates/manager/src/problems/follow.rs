@@ -5,7 +5,7 @@ use std::time::Duration;
 use shoal_raft_store::State;
 use shoal_types::{
     Timestamp,
-    object::{Following, Revision, Tried, kind},
+    object::{Following, Revision, Tried},
     spec::RestartCondition,
     unattended::{Outcome, Report},
 };
@@ -27,8 +27,7 @@ const GRACE_PERIOD: Duration = Duration::from_mins(10);
 /// Must follow all other checks, because it removes the symptoms of what it reports.
 pub(super) fn check(findings: &mut Findings<'_>) {
     let (state, now) = (findings.state, findings.now);
-    for record in state.list::<kind::Follow>() {
-        let (stack, following) = (record.name.as_str(), &record.body.following);
+    for (stack, following) in follow::all(state) {
         if !follow::is_followed(state, stack) {
             continue;
         }

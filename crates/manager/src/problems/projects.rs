@@ -6,7 +6,7 @@ use shoal_raft_store::State;
 use shoal_types::{
     object::{
         LeaseState, kind,
-        project::{Activity, MIGRATION_SOURCE_LABEL, Remedy, Rename},
+        project::{Activity, Hold, Remedy, Rename},
     },
     spec::stack_of,
 };
@@ -15,25 +15,20 @@ use super::{
     findings::{Findings, quoted},
     problem::{Problem, ProblemKind},
 };
-use crate::projects::{activity::Activities, deployments, held};
+use crate::projects::{activity, deployments};
 
 /// Returns the projects that are down on purpose.
 pub(super) fn check<'a>(findings: &mut Findings<'a>) -> BTreeSet<&'a str> {
     let (state, mut resting) = (findings.state, BTreeSet::new());
-    let activities = Activities::new(state);
     let mut stacks: BTreeSet<&str> = state
         .services()
         .filter_map(|own| stack_of(&own.spec.labels))
         .collect();
     stacks.extend(state.list::<kind::Lease>().map(|own| own.name.as_str()));
-    stacks.extend(
-        state
-            .list::<kind::ProjectRestore>()
-            .map(|own| own.name.as_str()),
-    );
+    stacks.extend(state.restores().map(|(name, _)| name));
 
     for stack in stacks {
-        for activity in activities.of(stack, is_leased(findings, stack)) {
+        for activity in activity::all(state, stack, is_leased(findings, stack)) {
             if matches!(activity, Activity::Stopped | Activity::Renamed { .. }) {
                 resting.insert(stack);
             }
@@ -52,9 +47,9 @@ pub(super) fn is_intended(state: &State, resting: &BTreeSet<&str>, problem: &Pro
         && state
             .service_named(&problem.service)
             .is_some_and(|service| {
-                held::is_held(&service.spec)
-                    || (problem.kind == ProblemKind::TaskEnded
-                        && resting.contains(problem.stack.as_str()))
+                let has_ended =
+                    problem.kind == ProblemKind::TaskEnded || service.replicas() == Some(0);
+                service.is_held() || (has_ended && resting.contains(problem.stack.as_str()))
             })
 }
 
@@ -101,9 +96,12 @@ fn report(findings: &mut Findings<'_>, stack: &str, activity: &Activity) -> Opti
             rename(own)
         }
         Activity::Migrating => {
-            let mut services = state.services_in_stack(stack);
-            let source = services.find_map(|own| own.spec.labels.get(MIGRATION_SOURCE_LABEL));
-            let source = source.map_or_else(|| "ssh://HOST".into(), |text| quoted(text));
+            let source = match state.hold_of(stack) {
+                Some(Hold::Migrating(own)) if !own.source.is_empty() => {
+                    quoted(&own.source).into_owned()
+                }
+                _ => "ssh://HOST".to_owned(),
+            };
             let message = "its migration from Docker has not finished, so it may run nowhere. \
                            Repeat the migration with the same options, or add --undo to go back";
             let command = format!("shoal migrate {source} {name}");
@@ -126,7 +124,8 @@ fn report(findings: &mut Findings<'_>, stack: &str, activity: &Activity) -> Opti
 }
 
 fn restore(state: &State, stack: &str) -> Option<(ProblemKind, String, String)> {
-    let restore = state.restore_of(stack).filter(|own| own.stops_project())?;
+    let restore = state.restore_of(stack).map(|own| &own.progress);
+    let restore = restore.filter(|own| own.stops_project())?;
     let command = format!("shoal project -p {} restore", quoted(stack));
     let partial = if restore.skipped.is_empty() {
         ""

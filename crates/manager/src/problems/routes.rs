@@ -17,7 +17,6 @@ use super::{
 };
 use crate::{
     certify::{default_certificate, issued_certificate, own_certificate_expiry},
-    projects::held,
     routing::{Releases, RunningTasks, maintenance_of, silent_tasks},
 };
 
@@ -43,7 +42,7 @@ pub(super) fn check(findings: &mut Findings<'_>) {
             || tasks.any(|task| is_running(state, task));
         for route in &service.spec.extensions.routes {
             check_forward_auth(findings, service, route);
-            if route.redirect.is_none() && !held::is_held(&service.spec) {
+            if route.redirect.is_none() && !service.is_held() {
                 urls.entry(route.url()).or_insert((service, false)).1 |= answers;
             }
             if route.https {

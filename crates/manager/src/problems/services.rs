@@ -281,7 +281,10 @@ fn check_replicas(findings: &mut Findings<'_>, service: &Service) {
 /// Finds a node that a global service skips only because of its image, such as a node of another
 /// architecture that joined after the deployment.
 fn check_architectures(findings: &mut Findings<'_>, service: &Service) {
-    if service.spec.mode != ServiceMode::Global || !service.spec.extensions.compose {
+    if service.spec.mode != ServiceMode::Global
+        || !service.spec.extensions.compose
+        || service.is_held()
+    {
         return;
     }
     let (state, spec) = (findings.state, &service.spec.task);

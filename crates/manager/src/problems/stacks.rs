@@ -1,7 +1,6 @@
 //! Stacks that should disappear and do not.
 
 use shoal_raft_store::State;
-use shoal_types::object::kind;
 
 use super::{
     findings::{Findings, quoted},
@@ -11,7 +10,7 @@ use crate::projects::{forks, stacks};
 
 pub(super) fn check(findings: &mut Findings<'_>) {
     let state = findings.state;
-    for record in state.list::<kind::StackRecord>() {
+    for record in stacks::temporary(state) {
         let mut pending = record
             .body
             .removal

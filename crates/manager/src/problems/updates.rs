@@ -2,23 +2,23 @@
 
 use shoal_types::{
     image::{digest_of, tag_of},
-    object::{CandidateStage, kind},
+    object::CandidateStage,
 };
 
 use super::{
     ProblemKind,
     findings::{Findings, quoted},
 };
-use crate::projects::updates;
+use crate::projects::{follow, updates};
 
 pub(super) fn check(findings: &mut Findings<'_>) {
     let state = findings.state;
-    for record in state.list::<kind::Follow>() {
-        let (stack, watch) = (&record.name, &record.body.following.images);
+    for (stack, following) in follow::all(state) {
+        let watch = &following.images;
         let mut add = |kind, object: &str, message: &str, command: &str| {
             let command = format!("shoal {command} -p {}", quoted(stack));
             let finding = findings.add(kind, &format!("{stack}/{object}"), message, command);
-            finding.problem.stack.clone_from(stack);
+            stack.clone_into(&mut finding.problem.stack);
         };
 
         if let Some(error) = &watch.error {

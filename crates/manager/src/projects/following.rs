@@ -1,13 +1,8 @@
-//! Reads and changes the record of a followed project.
+//! Reads and changes the source of a followed project.
 
 use shoal_raft_store::{Change, State};
 use shoal_types::{
-    Id,
-    object::{
-        AccessRole, Follow, FollowState, Following, Grant, Kind, Lease, Pause, UpdatePolicy, kind,
-        project::Action,
-    },
-    spec::STACK_LABEL,
+    object::{AccessRole, Following, Grant, Lease, Pause, UpdatePolicy, kind, project::Action},
     unattended::caller_name,
 };
 
@@ -20,7 +15,13 @@ use super::{
 use crate::ControlError;
 
 pub fn of<'a>(state: &'a State, stack: &str) -> Option<&'a Following> {
-    Some(&state.get_by_name::<kind::Follow>(stack)?.body.following)
+    state.project(stack)?.body.source.as_deref()
+}
+
+/// Returns the sources of all projects, by name.
+pub fn all(state: &State) -> impl Iterator<Item = (&str, &Following)> {
+    let projects = state.projects();
+    projects.filter_map(|own| Some((own.name.as_str(), own.body.source.as_deref()?)))
 }
 
 pub fn is_followed(state: &State, stack: &str) -> bool {
@@ -60,7 +61,7 @@ pub(crate) fn own_lease<'a>(state: &'a State, stack: &str) -> Option<&'a Lease> 
     (lease.body.holder.token == caller_name(stack)).then_some(lease.as_ref())
 }
 
-/// Returns the command that changes the record of `stack`. An empty record is not stored.
+/// Returns the command that changes the source of `stack`. An empty one is not stored.
 pub(crate) fn edit(state: &State, stack: &str, change: impl FnOnce(&mut Following)) -> Vec<Change> {
     let empty = |epoch| Following {
         epoch,
@@ -75,15 +76,6 @@ pub(crate) fn edit(state: &State, stack: &str, change: impl FnOnce(&mut Followin
         return Vec::new();
     }
 
-    let Some(stored) = state.get_by_name::<kind::Follow>(stack) else {
-        let id = Id::from_random(rand::random());
-        let mut record = Follow::new(id, stack, FollowState { following });
-        record
-            .labels
-            .insert(STACK_LABEL.to_owned(), stack.to_owned());
-        return vec![Change::create_named(record)];
-    };
-
     // A run that is cancelled or replaced must not write again, nor make its successor wait.
     let runs = |own: &Following| {
         own.attempt
@@ -93,11 +85,8 @@ pub(crate) fn edit(state: &State, stack: &str, change: impl FnOnce(&mut Followin
     let is_over = runs(&following) != runs(&before);
     let lease = own_lease(state, stack).filter(|lease| lease.body.renewed_at.is_some() && is_over);
 
-    let is_empty = following == empty(epoch(state));
-    let mut record = Follow::clone(stored);
-    record.body.following = following;
-    let mut changes = vec![Change::update_named(stored.meta.version, record.into())];
-    changes.extend(is_empty.then(|| Change::remove_named(Kind::Follow, stored.id.erase())));
+    let source = (following != empty(epoch(state))).then(|| Box::new(following));
+    let mut changes = Vec::from_iter(state.edit_project(stack, |own| own.source = source));
     changes.extend(lease.map(|lease| deployments::set_renewal(lease, None)));
     if is_over && let Some(fork) = own_rehearsal(state, stack) {
         let cause = "its automatic update has ended".to_owned();
@@ -109,10 +98,11 @@ pub(crate) fn edit(state: &State, stack: &str, change: impl FnOnce(&mut Followin
 /// Returns the fork on which an automatic update of `stack` rehearses, unless it is being removed.
 fn own_rehearsal<'a>(state: &'a State, stack: &str) -> Option<&'a str> {
     let found = state.forks().find(|(name, fork)| {
-        let record = state.get_by_name::<kind::StackRecord>(name);
         fork.source == stack
             && fork.creator.token == caller_name(stack)
-            && record.is_some_and(|record| record.body.removal.is_none())
+            && state
+                .project(name)
+                .is_some_and(|own| own.body.removal.is_none())
     });
     found.map(|(name, _)| name)
 }
@@ -120,8 +110,9 @@ fn own_rehearsal<'a>(state: &'a State, stack: &str) -> Option<&'a str> {
 /// Returns the `x-updates` of a stack. A preview has none, because each update would renew it.
 pub(super) fn policy<'a>(state: &'a State, stack: &str) -> Option<&'a UpdatePolicy> {
     let policy = recipe::of(state, stack)?.policy.as_ref()?;
-    let record = state.get_by_name::<kind::StackRecord>(stack);
-    let expires = record.is_some_and(|record| record.body.expiry.is_some());
+    let expires = state
+        .project(stack)
+        .is_some_and(|own| own.body.expiry.is_some());
     (!expires && check_may_follow(state, stack).is_ok()).then_some(policy)
 }
 

@@ -3,7 +3,10 @@
 use shoal_raft_store::{Change, State};
 use shoal_types::{
     HistoryCause, Timestamp,
-    object::{Deployer, HistoryEntry, Kind, Lease, LeaseId, LeaseState, project::Action},
+    object::{
+        Deployer, HistoryEntry, Kind, Lease, LeaseId, LeaseState,
+        project::{Action, DataEntry},
+    },
     unattended::caller_name,
 };
 
@@ -34,7 +37,7 @@ pub struct Acquisition {
     pub entry: Option<Box<HistoryEntry>>,
     pub lifetime: LifetimeRequest,
     /// Stored before the first change, so that a killed client cannot hide detached data.
-    pub data: Vec<data::Entry>,
+    pub data: Vec<DataEntry>,
 }
 
 /// Returns the command for a request about the lease `id`.
@@ -126,16 +129,10 @@ fn acquire(
             restore.is_some(),
             entry,
         )?);
-        changes.extend(stacks::renew(
-            state,
-            stack,
-            id.erase().into(),
-            request.lifetime,
-            now,
-        )?);
+        changes.extend(stacks::renew(state, stack, request.lifetime, now)?);
     }
     if action.is_deployment() || (action.is_recorded() && !request.data.is_empty()) {
-        changes.extend(data::update(state, stack, &request.data, id.erase().into()));
+        changes.extend(data::update(state, stack, &request.data));
     }
     Ok(changes)
 }

@@ -1,34 +1,39 @@
-//! Reads and changes the record of a stack that expires, or that is being removed.
+//! Reads and changes a temporary project: one that is a fork, expires, or is being removed.
+
+use std::sync::Arc;
 
 use shoal_raft_store::{Change, State};
 use shoal_types::{
-    Id, NodeId,
-    object::{Fork, Kind, NodeState, StackRecord, StackRemoval, StackState, kind},
-    spec::STACK_LABEL,
+    NodeId,
+    object::{Expiry, Fork, NodeState, Project, StackRemoval, project::ProjectState},
 };
 
 use crate::ControlError;
 
-/// The maximum number of records that tokens and deployments can cause.
+/// The maximum number of temporary projects that tokens and deployments can cause.
 const MAX_RECORDS: usize = 1000;
 
-/// Returns whether the record was written since the managers were last restored.
-pub fn is_current(state: &State, record: &StackRecord) -> bool {
-    record.body.epoch == epoch(state)
+/// Returns whether the origin, expiry and removal were written since the managers were last restored.
+pub fn is_current(state: &State, project: &Project) -> bool {
+    project.body.epoch == epoch(state)
 }
 
 pub(super) fn epoch(state: &State) -> Option<u16> {
     state.cluster().map(|cluster| cluster.epoch)
 }
 
-pub(super) fn record<'a>(state: &'a State, stack: &str) -> Option<&'a StackRecord> {
-    state
-        .get_by_name::<kind::StackRecord>(stack)
-        .map(AsRef::as_ref)
+/// Returns the project of `stack` if it is temporary.
+pub(super) fn record<'a>(state: &'a State, stack: &str) -> Option<&'a Project> {
+    let project = state.project(stack).filter(|own| own.body.is_temporary());
+    project.map(AsRef::as_ref)
+}
+
+pub fn temporary(state: &State) -> impl Iterator<Item = &Arc<Project>> {
+    state.projects().filter(|own| own.body.is_temporary())
 }
 
 pub(super) fn check_room(state: &State, stack: &str) -> Result<(), ControlError> {
-    if record(state, stack).is_some() || state.list::<kind::StackRecord>().count() < MAX_RECORDS {
+    if record(state, stack).is_some() || temporary(state).count() < MAX_RECORDS {
         return Ok(());
     }
     Err(ControlError::precondition(format!(
@@ -36,36 +41,32 @@ pub(super) fn check_room(state: &State, stack: &str) -> Result<(), ControlError>
     )))
 }
 
-pub(super) fn update(record: &StackRecord, edit: impl FnOnce(&mut StackState)) -> Change {
-    let mut updated = record.clone();
-    edit(&mut updated.body);
-    Change::update_named(record.meta.version, updated.into())
-}
-
-/// Removes `record`. The update rejects the command if the record has changed since it was read.
-pub(super) fn forget(record: &StackRecord) -> Vec<Change> {
-    vec![
-        update(record, |_| {}),
-        Change::remove_named(Kind::StackRecord, record.id.erase()),
-    ]
-}
-
-/// Stores a new record in the place of the stack's current one.
-pub(super) fn replace(
+pub(super) fn update(
     state: &State,
     stack: &str,
-    id: Id<kind::StackRecord>,
-    body: StackState,
-    fork: Option<&Fork>,
+    edit: impl FnOnce(&mut ProjectState),
 ) -> Vec<Change> {
-    let mut new = StackRecord::new(id, stack, body);
-    new.body.epoch = epoch(state);
-    new.extensions.fork = fork.cloned().map(Box::new);
-    new.labels.insert(STACK_LABEL.to_owned(), stack.to_owned());
+    Vec::from_iter(state.edit_project(stack, edit))
+}
 
-    let mut changes = record(state, stack).map(forget).unwrap_or_default();
-    changes.push(Change::create_named(new));
-    changes
+/// Makes `stack` a permanent project.
+pub(super) fn forget(state: &State, stack: &str) -> Vec<Change> {
+    update(state, stack, |own| {
+        (own.origin, own.expiry, own.removal) = (None, None, None);
+    })
+}
+
+/// Starts the countdown of `stack` again, and ends an earlier removal.
+pub(super) fn set_expiry(
+    state: &State,
+    stack: &str,
+    expiry: Expiry,
+    origin: Option<&Fork>,
+) -> Vec<Change> {
+    update(state, stack, |own| {
+        own.origin = origin.cloned().map(Box::new);
+        (own.expiry, own.removal, own.epoch) = (Some(Box::new(expiry)), None, epoch(state));
+    })
 }
 
 pub(super) fn expires(state: &State, stack: &str) -> bool {
@@ -76,9 +77,9 @@ pub(super) fn expires(state: &State, stack: &str) -> bool {
 pub(super) fn in_progress<'a>(
     state: &'a State,
     stack: &str,
-) -> Option<(&'a StackRecord, &'a StackRemoval)> {
+) -> Option<(&'a Project, &'a StackRemoval)> {
     let stored = record(state, stack).filter(|stored| is_current(state, stored))?;
-    let removal = stored.body.removal.as_ref()?;
+    let removal = stored.body.removal.as_deref()?;
     (!removal.is_finished && state.services_in_stack(stack).next().is_none())
         .then_some((stored, removal))
 }

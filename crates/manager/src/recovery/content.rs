@@ -14,12 +14,16 @@ use shoal_transport::codec;
 use shoal_types::{
     TaskState, Version,
     format::FeatureLevel,
-    object::{NamedKind, Service, Task, TaskSlot, Trust, UnlockKey, kind},
+    object::{NamedKind, Service, Task, TaskSlot, Trust, UnlockKey, kind, project::ProjectState},
     project_files,
     spec::{MountKind, RestartCondition},
 };
 
-use crate::{error_chain, projects::deployments, volumes::volumes_without_home};
+use crate::{
+    error_chain,
+    projects::{deployments, migrate},
+    volumes::volumes_without_home,
+};
 
 const MANIFEST: &str = "backup.json";
 const STATE: &str = "state/";
@@ -70,6 +74,7 @@ pub(crate) fn fingerprint(state: &State) -> u64 {
         let auth = &service.spec.task.container.registry_auth;
         let finished = finished_tasks(state, service).len();
         (service.id, service.spec_version.0, auth, finished).hash(hasher);
+        service.extensions.held.hash(hasher);
     }
     for volume in state.volumes() {
         (volume.id, volume.body.home, volume.body.must_exist()).hash(hasher);
@@ -90,15 +95,20 @@ pub(crate) fn fingerprint(state: &State) -> u64 {
     ids::<kind::Token>(state, hasher);
     ids::<kind::Alert>(state, hasher);
     ids::<kind::Deployment>(state, hasher);
-    for maintenance in state.list::<kind::Maintenance>() {
-        maintenance.meta.version.0.hash(hasher);
-    }
-    for record in state.list::<kind::Follow>() {
-        (
-            record.id,
-            serde_json::to_vec(&(&record.body.following.git, &record.body.following.logins)).ok(),
-        )
-            .hash(hasher);
+    for project in state.projects() {
+        let ProjectState {
+            hold,
+            maintenance,
+            data,
+            source,
+            ..
+        } = &project.body;
+        let source = source.as_ref().map(|own| (&own.git, &own.logins));
+        if hold.is_some() || maintenance.is_some() || source.is_some() || !data.is_empty() {
+            serde_json::to_vec(&(&project.name, hold, maintenance, data, source))
+                .ok()
+                .hash(hasher);
+        }
     }
     hasher.finish()
 }
@@ -222,9 +232,15 @@ pub(super) fn encode(state: &State) -> Result<Files, String> {
         );
     }
 
+    let has_projects = state.stores_projects() || state.list::<kind::Project>().next().is_some();
+    let least = if has_projects {
+        FeatureLevel::PROJECTS
+    } else {
+        FeatureLevel::FLOOR
+    };
     let manifest = Manifest {
         release: env!("CARGO_PKG_VERSION").to_owned(),
-        feature_level: state.feature_level().max(FeatureLevel::FLOOR),
+        feature_level: state.feature_level().max(least),
         objects: objects.len(),
         volumes_without_home: volumes_without_home(state),
         inventory: inventory(state),
@@ -282,7 +298,7 @@ pub(super) fn decode(files: &Files) -> Result<Content, String> {
 
     Ok(Content {
         release: manifest.release,
-        state: State::restore(Version(0), objects),
+        state: migrate::backup(State::restore(Version(0), objects))?,
         volumes_without_home: manifest.volumes_without_home,
     })
 }

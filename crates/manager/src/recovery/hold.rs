@@ -13,7 +13,7 @@ use crate::schedule::Request;
 pub(super) fn should_start(lost: &State, service: &Service, is_drill: bool) -> bool {
     let ran_nowhere = matches!(service.spec.mode, ServiceMode::Global) && !has_node(lost, service);
     let is_held = is_drill && outside_access(lost, &service.spec.task).is_some();
-    !ran_nowhere && !is_held
+    !ran_nowhere && !is_held && !service.is_held()
 }
 
 /// Returns whether a node meets the service's requirements.

@@ -10,7 +10,7 @@ use shoal_types::{
     NetworkId, NodeId, Timestamp, Version,
     object::{
         AnyNamed, Cluster, Kind, Named, NamedKind, Network, Node, Recovery, RecoveryFile,
-        RunOutcome, Service, Task, Trust, kind,
+        RunOutcome, Service, Task, Trust, kind, project::ProjectState,
     },
     spec::{Constraint, MountKind, ServiceSpec},
 };
@@ -62,19 +62,13 @@ impl Import<'_> {
         self.node_labels(draft)?;
         self.networks(draft)?;
         self.named_objects(draft)?;
+        self.projects(draft)?;
 
         for old in self.lost.services() {
             if draft.state.service(&old.id).is_none() {
                 let service = self.service(&draft.state, old, draft.now);
                 draft.push(Change::ImportService(Box::new(service)))?;
             }
-        }
-        // An older leader would end the maintenance of a stack that has no services yet.
-        self.copy::<kind::Maintenance>(draft, |_| {})?;
-        if !self.recovery.is_drill {
-            self.copy::<kind::Follow>(draft, |body| {
-                (body.following.epoch, body.following.attempt) = (None, None);
-            })?;
         }
         for old in self.lost.tasks() {
             if draft.state.task(&old.id).is_none() {
@@ -174,7 +168,6 @@ impl Import<'_> {
         self.copy::<kind::Token>(draft, |_| {})?;
         self.copy::<kind::Deployment>(draft, |_| {})?;
         self.copy::<kind::Lease>(draft, |lease| lease.renewed_at = None)?;
-        self.copy::<kind::StackRecord>(draft, |stack| stack.epoch = None)?;
         // Unsaved host paths keep their lost nodes, so their tasks wait until the files are there.
         let state = draft.state.clone();
         self.copy::<kind::Homes>(draft, |homes| {
@@ -198,6 +191,29 @@ impl Import<'_> {
         Ok(())
     }
 
+    /// Without an epoch, the expiry, removal and source of a project wait for a person's decision.
+    /// A restore is dropped, because its staged data was on the lost servers.
+    fn projects(&self, draft: &mut Draft) -> Result<(), ControlError> {
+        for old in self.lost.projects() {
+            let mut body = ProjectState {
+                epoch: None,
+                restore: None,
+                ..old.body.clone()
+            };
+            // The backup lacks the services of forks, which the hold would end with.
+            body.hold.take_if(|_| old.body.origin.is_some());
+            body.source.take_if(|_| self.recovery.is_drill);
+            if let Some(source) = &mut body.source {
+                (source.epoch, source.attempt) = (None, None);
+            }
+
+            if let Some(change) = draft.state.edit_project(&old.name, |own| *own = body) {
+                draft.push(change)?;
+            }
+        }
+        Ok(())
+    }
+
     fn copy<K: NamedKind>(
         &self,
         draft: &mut Draft,
@@ -217,11 +233,9 @@ impl Import<'_> {
             edit(&mut object.body);
             // A login may have ended since the backup.
             object.extensions.logins.clear();
-            if let Some(other) = draft.state.get_by_name::<K>(&old.name).map(|own| own.id) {
+            if draft.state.get_by_name::<K>(&old.name).is_some() {
                 match K::KIND {
-                    // A leader of release 0.5.0 creates this during the import, without its source.
-                    Kind::Follow => drop(draft.push(Change::remove_named(K::KIND, other.erase()))?),
-                    // A user has created the others since an interruption. Services need these IDs.
+                    // A user has created them since an interruption. Services need these IDs.
                     Kind::Secret | Kind::Config => object.extensions.replaced = true,
                     _ => continue,
                 }

@@ -8,10 +8,10 @@ use shoal_types::{
     ClusterId, Desired, Id, Slot, TaskState, Timestamp, Version,
     format::FeatureLevel,
     object::{
-        Cluster, File, Follow, FollowState, Maintenance, MaintenanceState, NodeState, Recovery,
-        RecoveryFile, Secret, Sensitive, Task, Trust, UnlockKey, Volume, VolumeState, kind,
+        Cluster, File, Following, NodeState, Recovery, RecoveryFile, Secret, Sensitive, Task,
+        Trust, UnlockKey, Volume, VolumeState, kind,
     },
-    spec::{NetworkAttachmentSpec, STACK_LABEL, ServiceMode},
+    spec::{NetworkAttachmentSpec, ServiceMode},
     wire::backup::{Backup, Target},
 };
 
@@ -61,9 +61,12 @@ fn lost_cluster() -> State {
     );
     apply(&mut state, changes);
 
-    let mut followed = Follow::new(Id::from_random([3; 17]), "shop", FollowState::default());
-    followed.body.following.epoch = state.cluster().map(|cluster| cluster.epoch);
-    apply(&mut state, vec![Change::create_named(followed)]);
+    let source = Box::new(Following {
+        epoch: state.cluster().map(|cluster| cluster.epoch),
+        ..Following::default()
+    });
+    let followed = state.edit_project("shop", |own| own.source = Some(source));
+    apply(&mut state, Vec::from_iter(followed));
 
     let body = VolumeState {
         has_data: true,
@@ -443,12 +446,8 @@ fn an_unfinished_import_is_listed_as_a_problem() {
 fn a_backup_has_maintenance_but_no_one_off_jobs() {
     let mut state = lost_cluster();
     let before = fingerprint(&state);
-    let id = Id::from_random([3; 17]);
-    let mut maintenance = Maintenance::new(id, "shop", MaintenanceState::default());
-    maintenance
-        .labels
-        .insert(STACK_LABEL.to_owned(), "shop".to_owned());
-    apply(&mut state, vec![Change::create_named(maintenance)]);
+    let start = state.edit_project("shop", |own| own.maintenance = Some(Box::default()));
+    apply(&mut state, Vec::from_iter(start));
     assert_ne!(fingerprint(&state), before);
 
     let web = state.service(&service_id(1)).unwrap();
@@ -458,7 +457,15 @@ fn a_backup_has_maintenance_but_no_one_off_jobs() {
 
     let saved = content::decode(&content::encode(&state).unwrap()).unwrap();
     assert!(saved.state.service(&id).is_none());
-    assert_eq!(saved.state.list::<kind::Maintenance>().count(), 1);
+    assert!(
+        saved
+            .state
+            .project("shop")
+            .unwrap()
+            .body
+            .maintenance
+            .is_some()
+    );
 }
 
 #[test]

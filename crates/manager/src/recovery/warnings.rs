@@ -58,7 +58,7 @@ pub(super) fn list(
         );
     }
 
-    for stack in state.list::<kind::Follow>().map(|record| &record.name) {
+    for (stack, _) in crate::projects::follow::all(state) {
         warnings.extend(crate::projects::follow::is_followed(state, stack).then(|| {
             format!("the automatic updates of {stack} are paused until you run: shoal project -p {stack} sync --resume")
         }));

@@ -96,7 +96,7 @@ fn routed_service(state: &State, service: &Service, release: u64) -> RoutedServi
         name: service.spec.name.clone(),
         routes: service.spec.extensions.routes.iter().map(assign).collect(),
         release,
-        maintenance: maintenance_of(state, service).map(|found| found.body.clone()),
+        maintenance: maintenance_of(state, service).map(|found| found.page.clone()),
         // An older release stored any label without a check.
         pages: pages::of(&service.spec.labels)
             .filter(|_| service.spec.extensions.has_pages)

@@ -5,27 +5,30 @@
 
 use shoal_raft_store::{Change, State};
 use shoal_types::{
-    object::{Kind, Maintenance, Service, kind},
+    object::{Service, kind, project::MaintenanceMode},
     spec::stack_of,
 };
 
 /// Returns the maintenance of the service's stack.
-pub fn maintenance_of<'a>(state: &'a State, service: &Service) -> Option<&'a Maintenance> {
-    let found = state.get_by_name::<kind::Maintenance>(stack_of(&service.spec.labels)?);
-    found.map(AsRef::as_ref)
+pub fn maintenance_of<'a>(state: &'a State, service: &Service) -> Option<&'a MaintenanceMode> {
+    let project = state.project(stack_of(&service.spec.labels)?)?;
+    project.body.maintenance.as_deref()
 }
 
-/// Removes the maintenance of each stack that has no services. A lease keeps it, because a
-/// deployment may remove the only service before it creates another.
+/// Ends the maintenance of each stack that has no services. A lease keeps it, because a deployment
+/// may remove the only service before it creates another.
 pub(crate) fn end_orphaned_maintenance(state: &State) -> Vec<Change> {
-    let orphans = state.list::<kind::Maintenance>().filter(|maintenance| {
-        let stack = maintenance.name.as_str();
-        state
-            .get_by_name::<kind::Lease>(stack)
-            .is_none_or(|lease| !lease.is_partial())
+    let orphans = state.projects().filter(|project| {
+        let stack = project.name.as_str();
+        project.body.maintenance.is_some()
+            && state
+                .get_by_name::<kind::Lease>(stack)
+                .is_none_or(|lease| !lease.is_partial())
             && state.services_in_stack(stack).next().is_none()
+            // These changes share a command with the scheduler's, which a refusal would block.
+            && state.admit_projects().is_ok()
     });
     orphans
-        .map(|orphan| Change::remove_named(Kind::Maintenance, orphan.id.erase()))
+        .filter_map(|orphan| state.edit_project(&orphan.name, |own| own.maintenance = None))
         .collect()
 }

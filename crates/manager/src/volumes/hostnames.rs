@@ -13,7 +13,7 @@ use shoal_types::{
     database::Database,
     fork,
     format::FeatureLevel,
-    object::{Homes, Service, Task, TaskSlot, Volume, kind, project::RenameMark},
+    object::{Homes, Service, Task, TaskSlot, Volume, kind},
     spec::{Mount, MountKind, ServiceMode, stack_of},
 };
 
@@ -169,13 +169,10 @@ fn original<'a>(state: &'a State, service: &Service) -> Option<&'a Service> {
         let mut services = state.services_in_stack(source);
         services.find(is_twin).map(|other| other.id)
     } else {
-        // A service without data from the start is no copy, which saves the search.
+        let mut services = crate::projects::holds::predecessors(state, stack);
         volumes(state, service).next()?;
-        let mut twins = state.services().filter(is_twin);
-        twins
-            .find(|other| {
-                RenameMark::of(&other.spec.labels).is_some_and(|mark| mark.other == stack)
-            })
+        services
+            .find(|other| short_name(other) == short_name(service))
             .map(|other| other.id)
     };
     state.service(&found?).map(|other| &**other)

@@ -11,14 +11,14 @@ use shoal_types::{
 };
 
 use super::{needs, nodes::copy_on, placement::anonymous::copies};
-use crate::projects::held;
+use crate::projects::holds;
 
 /// Returns the changes that bring the marks of all volumes up to date.
 pub(crate) fn update(state: &State) -> Vec<Change> {
     let undone: BTreeSet<&str> = state
-        .services()
-        .filter(|service| held::is_undone(state, service))
-        .filter_map(|service| stack_of(&service.spec.labels))
+        .projects()
+        .map(|project| project.name.as_str())
+        .filter(|stack| holds::is_undone(state, stack))
         .collect();
 
     let change = |volume: &Volume| {
@@ -108,7 +108,7 @@ fn undone_in(state: &State, volume: &Volume, undone: &BTreeSet<&str>) -> Option<
         .map(|service| &**service)
         .filter(|service| needs::uses(state, service, home, &volume.name))
         .collect();
-    if users.iter().any(|service| !held::is_held(&service.spec)) {
+    if users.iter().any(|service| !service.is_held()) {
         return None;
     }
     let mut stacks = users

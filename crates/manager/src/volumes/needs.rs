@@ -8,7 +8,7 @@ use shoal_raft_store::State;
 use shoal_types::{
     Slot,
     anonymous::prefix_in,
-    object::{Node, NodeState, Service, TaskSlot, VolumeCopy, project::MIGRATION_LABEL},
+    object::{Node, NodeState, Service, TaskSlot, VolumeCopy, project::Hold},
     spec::{MountKind, ServiceMode},
     template,
 };
@@ -19,7 +19,7 @@ use super::{
     nodes::copy_on,
     placement::anonymous,
 };
-use crate::projects::held;
+use crate::projects::holds;
 
 /// Returns why the copy of the volume `name` on `node` must stay. It continues "volume is in use".
 pub fn removal_obstacle(state: &State, node: &Node, name: &str) -> Option<String> {
@@ -90,7 +90,7 @@ fn is_per_node(state: &State, service: &Service) -> bool {
 pub(super) fn uses(state: &State, service: &Service, node: &Node, name: &str) -> bool {
     let spec = &service.spec;
     // The Docker host still has the data, and a failed copy must be removable.
-    if spec.labels.contains_key(MIGRATION_LABEL) && held::is_held(spec) {
+    if matches!(holds::of(state, service), Some(Hold::Migrating(_))) {
         return false;
     }
     if prefix_in(name).is_some() && is_inherited(state, service, name) {
@@ -110,8 +110,7 @@ pub(super) fn uses(state: &State, service: &Service, node: &Node, name: &str) ->
             MountKind::Volume { name, .. } | MountKind::PluginVolume { name, .. } => Some(name),
             _ => None,
         });
-    let is_meant = |source: &String| expands_to(state, service, node, source, name);
-    sources.any(is_meant) || held::hidden_volumes(spec).iter().any(is_meant)
+    sources.any(|source| expands_to(state, service, node, source, name))
 }
 
 fn expands_to(state: &State, service: &Service, node: &Node, source: &str, name: &str) -> bool {

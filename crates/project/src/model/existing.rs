@@ -26,7 +26,7 @@ pub struct Existing {
     pub completed: BTreeSet<String>,
     /// The names of the services that have already run for this release.
     pub settled: BTreeSet<String>,
-    /// The names of the services of a stopped project. `services` has the specs that they start with.
+    /// The names of the services of a stopped project.
     pub stopped: BTreeSet<String>,
 }
 

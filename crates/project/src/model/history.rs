@@ -26,6 +26,8 @@ pub struct Record {
 
 #[derive(Debug, Clone, Default)]
 pub struct History {
+    /// The cluster can hold and release the services of this project.
+    pub has_holds: bool,
     pub activity: Activity,
     pub storage: Storage,
     /// What the services no longer did at the last check.
@@ -47,6 +49,16 @@ pub struct History {
 }
 
 impl History {
+    /// Fails during an upgrade. An older manager would ignore a hold, and run the service.
+    pub fn check_holds(&self) -> Result {
+        if self.has_holds {
+            return Ok(());
+        }
+        Err(Error::message(
+            "to stop, start, rename or migrate a project, first upgrade all managers: see shoal node ls",
+        ))
+    }
+
     /// Describes the files of the live deployment, if its client has recorded them.
     pub fn sources(&self) -> Option<SourceRecord> {
         SourceRecord::parse(&self.recipe.as_ref()?.sources)

@@ -11,7 +11,6 @@ pub mod file_reference;
 pub(crate) mod files;
 pub(crate) mod forecast;
 pub mod hazard;
-pub mod held;
 pub mod history;
 pub(crate) mod internals;
 pub mod journal;

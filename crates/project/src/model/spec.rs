@@ -10,7 +10,7 @@ use shoal_api_types::{
         PlacementPreference, Service, ServiceSpec, Spread,
     },
 };
-use shoal_types::{object::project::STOPPED_LABEL, project_files::PATH_LABEL, spec::Route};
+use shoal_types::{project_files::PATH_LABEL, spec::Route};
 
 /// The label with a service's image as written in the Compose file.
 pub const IMAGE: &str = "com.docker.stack.image";
@@ -79,7 +79,11 @@ pub(crate) fn has_stopped(service: &Service) -> bool {
     let (Some(policy), Some(status)) = (policy, &service.service_status) else {
         return false;
     };
-    if service.spec.mode.is_job() || service.asleep || service.replicas() == Some(0) {
+    if service.spec.mode.is_job()
+        || service.asleep
+        || service.is_held()
+        || service.replicas() == Some(0)
+    {
         return false;
     }
 
@@ -173,7 +177,7 @@ pub fn capabilities(add: &[String], drop: &[String]) -> (Vec<String>, Vec<String
 
 /// Explains why a service has no current task.
 pub fn idle_reason(service: &Service) -> &'static str {
-    if service.spec.labels.contains_key(STOPPED_LABEL) {
+    if service.is_held() {
         "stopped"
     } else if service.asleep {
         "asleep until the next request"

@@ -11,6 +11,7 @@ use shoal_api_types::{
     wire::{Mount, NetworkCreate, NetworkInspect, SecretSpec, Service, ServiceSpec},
 };
 use shoal_types::{
+    object::project::Hold,
     unattended::{CHECKOUT_LABEL, SOURCES_LABEL},
     variable::USES_LABEL,
 };
@@ -62,9 +63,9 @@ pub enum Step {
     Await(String, Until),
     /// Changes a service without a deployment, as the line describes. Its image stays.
     Edit(Box<Submission>, String),
-    /// Creates or updates a service with a [held](super::held) spec.
-    Hold(Box<Submission>),
-    /// Gives a held service its real spec.
+    /// Holds a service, and then gives it this spec. A new service is created with the hold.
+    Hold(Box<Submission>, Hold),
+    /// Gives a held service this spec, and then releases it.
     Release(Box<Submission>),
     /// Waits for the tasks of this service that were told to stop, unless their node is down.
     AwaitSurplus {
@@ -235,8 +236,8 @@ impl Submission {
 }
 
 impl Step {
-    pub fn hold(old: Option<&Service>, spec: ServiceSpec) -> Self {
-        Self::Hold(Box::new(Submission::new(old, spec)))
+    pub fn hold(old: Option<&Service>, spec: ServiceSpec, hold: Hold) -> Self {
+        Self::Hold(Box::new(Submission::new(old, spec)), hold)
     }
 
     pub fn release(old: &Service, spec: ServiceSpec) -> Self {
@@ -246,7 +247,7 @@ impl Step {
     /// Returns the creation or update of a service that the step performs.
     pub fn write(&self) -> Option<&Submission> {
         match self {
-            Self::Submit(new) | Self::Edit(new, _) | Self::Hold(new) | Self::Release(new) => {
+            Self::Submit(new) | Self::Edit(new, _) | Self::Hold(new, _) | Self::Release(new) => {
                 Some(new)
             }
             _ => None,
@@ -263,7 +264,7 @@ impl Step {
             Self::PreStart(submission)
             | Self::Submit(submission)
             | Self::Edit(submission, _)
-            | Self::Hold(submission)
+            | Self::Hold(submission, _)
             | Self::Release(submission) => Some(&submission.spec.name),
             Self::RemoveJobs { service, .. }
             | Self::Await(service, _)
@@ -301,7 +302,7 @@ impl Step {
             Self::Variables(update) => return update.lines(),
             Self::Submit(submission) => return submission.lines(true),
             Self::Edit(new, _) => format!("Update service {}", new.spec.name),
-            Self::Hold(new) => format!("Stop service {}", new.spec.name),
+            Self::Hold(new, _) => format!("Stop service {}", new.spec.name),
             Self::Release(new) => format!("Start service {}", new.spec.name),
             Self::CopyVolume { from, to } => format!("Copy volume {from} to {to}"),
             Self::CopyData(..)

@@ -1,11 +1,13 @@
 //! The facts from which every operation on a project is planned.
 
 use shoal_api_types::wire::{Service, Task, Variable};
-use shoal_types::object::project::{Action, Activity, Member, STOPPED_LABEL, from_labels};
+use shoal_types::{
+    object::project::{Action, Activity, Held, Hold, Members},
+    spec::stack_of,
+};
 
 use super::{
     existing::{Existing, Snapshot},
-    held,
     history::History,
     spec::has_stopped,
     stack::Stack,
@@ -20,20 +22,20 @@ pub struct Survey {
     pub history: History,
     /// `None` for a plan that must not use the stored variables.
     pub variables: Option<Vec<Variable>>,
-    /// The services of all stacks that the caller can see, exactly as they are stored.
+    /// The services of all stacks that the caller can see.
     pub all_services: Vec<Service>,
 }
 
 impl Survey {
-    /// Gives stopped services the specs that they start with. A plan would otherwise miss the
-    /// mounts and replicas that the stop has put aside.
+    /// Notes the stopped services. A plan sees them without a status, because they lack their tasks
+    /// on purpose.
     #[must_use]
     pub(crate) fn normalized(mut self) -> Self {
         let existing = &mut self.existing;
         for service in &mut existing.services {
-            if service.spec.labels.contains_key(STOPPED_LABEL) {
+            if service.held == Some(Held::Stopped) {
                 existing.stopped.insert(service.spec.name.clone());
-                (service.spec, service.service_status) = (held::release(&service.spec), None);
+                service.service_status = None;
             }
         }
         self
@@ -60,28 +62,44 @@ impl Survey {
 
     /// Fails if the project's life cycle refuses `action`.
     pub fn check(&self, action: Action) -> Result {
-        self.activity()
-            .check(&self.name, action)
-            .map_err(Error::Message)
+        let activity = self.activity();
+        activity.check(&self.name, action).map_err(Error::Message)?;
+
+        let is_stopped = matches!(activity, Activity::Stopped | Activity::PartlyStopped);
+        if is_stopped || matches!(action, Action::Stop | Action::Rename) {
+            self.history.check_holds()?;
+        }
+        Ok(())
     }
 }
 
-/// Returns the activity that the labels of the cluster's `services` give to the project `name`.
-pub fn labelled_activity(name: &str, services: &[Service]) -> Activity {
-    let members = services.iter().map(|service| Member {
-        labels: &service.spec.labels,
-        created_at: shoal_types::Timestamp(
-            service
-                .created_at
-                .to_jiff()
-                .and_then(|at| at.as_nanosecond().try_into().ok())
-                .unwrap_or_default(),
-        ),
-        is_active: !(held::is_held(&service.spec)
-            || service.spec.runs_when_updated()
-            || has_stopped(service)),
-    });
-    from_labels(name, &members.collect::<Vec<_>>())
+/// Returns the hold of the project `name`, as its services among `services` show it.
+pub fn hold_of<'a>(name: &str, services: &'a [Service]) -> Option<&'a Hold> {
+    let mut own = services
+        .iter()
+        .filter(|own| stack_of(&own.spec.labels) == Some(name));
+    own.find_map(|own| own.hold.as_ref())
+}
+
+/// Counts the services of the project `name`, or none unless it has `hold`.
+pub(crate) fn members_under(hold: &Hold, name: &str, services: &[Service]) -> Members {
+    let mut members = Members::default();
+    for own in services {
+        if stack_of(&own.spec.labels) == Some(name) && own.hold.as_ref() == Some(hold) {
+            let is_idle = own.is_held() || own.spec.runs_when_updated() || has_stopped(own);
+            members.count += 1;
+            members.held += usize::from(own.held.is_some());
+            members.active += usize::from(!is_idle);
+        }
+    }
+    members
+}
+
+/// Returns the activity that its hold gives to the project `name`. `services` are those of the cluster.
+pub fn held_activity(name: &str, services: &[Service]) -> Activity {
+    hold_of(name, services).map_or(Activity::Idle, |hold| {
+        hold.activity(name, &|name| members_under(hold, name, services))
+    })
 }
 
 /// Fails if a service was created, updated or removed between `planned` and `now`.

@@ -18,7 +18,7 @@ use crate::{
     run::{
         context::Context,
         lease::Lease,
-        prepare, ready,
+        prepare,
         rollout::Rollout,
         submit::Submitter,
         survey::{self, FullSurvey},
@@ -82,8 +82,6 @@ pub async fn finish(lease: &Lease) -> Result {
             .push(Step::Await(service.spec.name.clone(), Until::Ready));
     }
     execute(lease, &plan, false).await?;
-
-    ready::check_released(cx, &stack).await?;
 
     let lasting = services
         .iter()

@@ -18,7 +18,6 @@ use crate::{
     error::{Error, Result},
     model::{
         hazard::Hazard,
-        held,
         spec::{is_shipped, mounts},
         stack::{Stack, check_new_name},
         survey::{Survey, check_unchanged},
@@ -199,7 +198,7 @@ async fn perform(
             Stage::StartOld | Stage::StartNew => {
                 cx.line(format!("Starting {}", lease.spec.name))?;
             }
-            Stage::Claim | Stage::Copy | Stage::Complete => {}
+            Stage::Claim | Stage::Copy | Stage::Complete | Stage::Confirm => {}
         }
         adopt::execute(
             lease,
@@ -291,9 +290,7 @@ async fn ask_cluster(
     hazards: &mut Vec<Hazard>,
 ) -> Result<Vec<String>> {
     let (old, names) = (&facts.old, facts.names());
-    let specs = old
-        .lasting()
-        .map(|service| names.service(&held::release(&service.spec)));
+    let specs = old.lasting().map(|service| names.service(&service.spec));
     let services = stages::in_order(specs).map(|spec| DeployedService { id: None, spec });
     let replaced = old
         .existing
@@ -364,13 +361,8 @@ async fn ask_cluster(
 
 /// Returns the new ID of each files image. This changes nothing that a service uses.
 async fn copy_project_files(cx: &Context, facts: &Facts) -> Result<Map> {
-    let specs: Vec<_> = facts
-        .old
-        .lasting()
-        .map(|old| held::release(&old.spec))
-        .collect();
     let mut images = Map::new();
-    for mount in specs.iter().flat_map(mounts) {
+    for mount in facts.old.lasting().flat_map(|old| mounts(&old.spec)) {
         let labels = mount.volume_options.clone().unwrap_or_default().labels;
         let Some(id) = project_files::image_in(&labels).filter(|id| !images.contains_key(*id))
         else {

@@ -5,17 +5,12 @@
 use std::time::Duration;
 
 use shoal_api_types::wire::{ProjectRestorePlan, ProjectRestoreRequest, ProjectRestoreStatus};
-use shoal_types::object::project::{Action, Activity, Remedy};
 
-use super::rename;
 use crate::{
     error::{Error, Result},
     model::{
         event::{Channel, Fraction, ProgressLines},
         hazard::Hazard,
-        held::is_held,
-        stack::NAMESPACE,
-        survey::Survey,
     },
     plan::safety::Safety,
     run::{
@@ -23,7 +18,6 @@ use crate::{
         context::Context,
         ready,
         restore_hazards::{self, Restoration},
-        retry::retry,
         wait::Wait,
     },
 };
@@ -128,11 +122,6 @@ async fn until_working(
     timeout: Duration,
     quiet: bool,
 ) -> Result {
-    Box::pin(end_rename(cx, name, consent))
-        .await
-        .map_err(|error| {
-            error.wrap(format!("{name} was restored, but it has not started: "), "")
-        })?;
     let problems = ready::until_running(
         cx,
         services,
@@ -160,44 +149,6 @@ async fn until_working(
     ))
     .await;
     concluded.map_err(|error| error.wrap("The restore has finished, but ", ""))
-}
-
-/// A point from the time of a rename or migration has held services. Starts them if no other
-/// project has taken their place, and fails otherwise.
-async fn end_rename(cx: &Context, name: &str, consent: &Safety) -> Result {
-    let survey = retry(cx, async |_| Survey::read(cx, name, false).await).await?;
-    let other = match survey.activity() {
-        Activity::Renaming(own) if own.from == name && own.remedy == Remedy::Undo => own.to,
-        Activity::Renamed { to }
-            if !survey
-                .all_services
-                .iter()
-                .any(|own| own.spec.labels.get(NAMESPACE) == Some(&to)) =>
-        {
-            to
-        }
-        _ if survey
-            .existing
-            .services
-            .iter()
-            .any(|own| is_held(&own.spec)) =>
-        {
-            return survey.check(Action::Deploy);
-        }
-        _ => return Ok(()),
-    };
-
-    let request = rename::Request {
-        old: name,
-        new: &other,
-        is_undo: true,
-        with_registry_auth: false,
-        load: &|_, _| Err(Error::message("an undo has no files")),
-    };
-    match Box::pin(rename::plan(cx, request)).await? {
-        Some(undo) => Box::pin(rename::apply(cx, undo, consent)).await,
-        None => Ok(()),
-    }
 }
 
 /// Returns the status of the restore `id` when it has ended.

@@ -8,7 +8,7 @@ use shoal_types::object::project::Action;
 
 use crate::{
     error::{Error, Result},
-    model::{held, options::Options, stack::Stack, survey::Survey},
+    model::{options::Options, stack::Stack, survey::Survey},
     plan::{
         adjust,
         hazards::{secrets::kept_logins, view::View},
@@ -37,8 +37,6 @@ pub async fn plan(
 
     let mut notes = Vec::new();
     for spec in &mut record.services {
-        // The restore of a stopped project records its held specs.
-        *spec = held::release(spec);
         notes.extend(replace_removed_files(cx, spec).await?);
     }
     if keeps_variables {

@@ -14,7 +14,6 @@ use crate::{
     model::{
         event::Channel,
         hazard::Kind,
-        held::is_held,
         history::History,
         options::OnLoss,
         spec::mounts,
@@ -44,7 +43,7 @@ pub async fn check_restore(
         ));
     }
 
-    let started = users.iter().filter(|own| !is_held(&own.spec));
+    let started = users.iter().filter(|own| !own.is_held());
     let ids: Vec<_> = started.map(|own| own.id.clone()).collect();
     let timeout = Duration::from_secs(DEFAULT_TIMEOUT.into());
     if !ids.is_empty() {

@@ -1,13 +1,12 @@
 //! Plans the operations that change what runs without a deployment.
 
 use shoal_api_types::wire::Service;
-use shoal_types::object::project::Action;
+use shoal_types::object::project::{Action, Hold};
 
 use super::recipe;
 use crate::{
     error::{Error, Result},
     model::{
-        held::{self, Cause},
         pre_start,
         spec::{has_stopped, holds_data, idle_reason, mounts, runs_once},
         step::{Plan, Step, Submission, Until},
@@ -210,13 +209,9 @@ fn stop(survey: &Survey) -> Result<Plan> {
 
         let clients = stopping.extract_if(.., |other| dependencies(survey, other).contains(name));
         plan.steps.extend(clients.map(wait));
-        // `service scale` may have started a service that still has the label.
-        let stored = survey.all_services.iter().find(|own| own.id == old.id);
-        if !survey.existing.stopped.contains(name)
-            || stored.is_some_and(|own| own.spec.mode.replicas() > Some(0))
-        {
+        if !old.is_held() {
             plan.steps
-                .push(Step::hold(Some(old), held::hold(&old.spec, Cause::Stop)));
+                .push(Step::hold(Some(old), old.spec.clone(), Hold::Stopped));
         }
         stopping.push(old);
     }

@@ -23,7 +23,7 @@ pub(crate) fn find(desired: &Desired, existing: &Existing, all: &[Service]) -> V
     }
     let others = all
         .iter()
-        .filter(|other| existing.service(&other.spec.name).is_none());
+        .filter(|other| other.is_published() && existing.service(&other.spec.name).is_none());
     let others: Vec<_> = others
         .map(|other| (&other.spec.name, ingress_ports(&other.spec)))
         .collect();

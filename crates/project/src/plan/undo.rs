@@ -1,14 +1,13 @@
 //! Computes the steps that take a stack back to its state before a failed deployment.
 
 use shoal_api_types::wire::{LostFact, Service, ServiceSpec, Task, TaskState};
-use shoal_types::behavior::LossKind;
+use shoal_types::{behavior::LossKind, object::project::Hold};
 
 use super::hazards::{self, view::View};
 use crate::{
     model::{
         existing::Snapshot,
         hazard::Kind,
-        held::is_held,
         history::History,
         places::{Storage, prefix_of, with_volumes_of},
         program,
@@ -234,12 +233,11 @@ fn restore_all(
     let held = before
         .services
         .iter()
-        .filter(|old| is_held(&old.spec) && !names.contains(&old.spec.name));
+        .filter(|old| old.is_held() && !names.contains(&old.spec.name));
     updated.extend(held.filter_map(|old| {
         Some((
             old,
-            now.service(&old.spec.name)
-                .filter(|new| !is_held(&new.spec))?,
+            now.service(&old.spec.name).filter(|new| !new.is_held())?,
         ))
     }));
 
@@ -292,6 +290,12 @@ fn restore_all(
         }
 
         plan.steps.push(match spec {
+            // The old version must not start on what the failed deployment has left.
+            _ if old.is_held() => Step::hold(
+                Some(service),
+                spec.unwrap_or_else(|| old.spec.clone()),
+                Hold::Stopped,
+            ),
             Some(spec) if spec == service.spec => Step::Keep(Box::new(service.clone())),
             Some(spec) => Step::Submit(Box::new(Submission::new(Some(service), spec))),
             None => restore(old, service, is_awaited),

@@ -109,6 +109,9 @@ async fn converge(
     let mut starting: BTreeMap<String, Instant> = BTreeMap::new();
     Wait::unlimited(cx).until(async |_| {
         let (inspected, tasks, active) = poll(cx, service).await?;
+        if inspected.is_held() {
+            return board.message("the service stays stopped with its project").map(Some);
+        }
         if let Some(schedule) = schedule::status(&inspected)
             && !matches!(operation, Operation::Run(_))
         {

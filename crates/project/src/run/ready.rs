@@ -11,8 +11,8 @@ use tokio::time::Instant;
 
 use super::{context::Context, wait::Wait};
 use crate::{
-    error::{Error, Result},
-    model::{event::ProgressLines, held, stack::Stack},
+    error::Result,
+    model::{event::ProgressLines, stack::Stack},
     text::printable::one_line,
 };
 
@@ -85,18 +85,6 @@ pub(super) async fn until_started(cx: &Context, stack: &Stack<'_>, names: &[Stri
     .await
 }
 
-/// Fails if a service is held. The cluster may have rolled a failed one back to its held spec.
-pub(crate) async fn check_released(cx: &Context, stack: &Stack<'_>) -> Result {
-    let services = super::survey::snapshot(cx, stack).await?.services;
-    match services.iter().find(|own| held::is_held(&own.spec)) {
-        Some(own) => Err(Error::message(format!(
-            "{0} has not started: see shoal service ps {0}",
-            own.spec.name
-        ))),
-        None => Ok(()),
-    }
-}
-
 struct Survey {
     /// The services and routes that are not ready yet.
     obstacles: Vec<String>,
@@ -111,7 +99,7 @@ async fn survey(cx: &Context, ids: &[String], is_drill: bool) -> Result<Survey> 
     let mut services = cx.services(&all, true).await?;
     services.retain(|service| ids.contains(&service.id) && service.job_status.is_none());
     // A restore or a recovery brings a stopped project back as it was.
-    services.retain(|service| !held::is_held(&service.spec));
+    services.retain(|service| !service.is_held());
     let mut tasks = cx.tasks(&all).await?;
     tasks.retain(|task| services.iter().any(|service| service.id == task.service_id));
 

@@ -9,7 +9,10 @@ use shoal_api_types::{
         SnapshotCreate, Task, TaskState, Variable,
     },
 };
-use shoal_types::unattended::{Job, SOURCES_LABEL};
+use shoal_types::{
+    object::project::Hold,
+    unattended::{Job, SOURCES_LABEL},
+};
 
 use super::{
     completed,
@@ -122,16 +125,13 @@ impl<'a> Rollout<'a> {
                 ready::until_started(self.cx, self.stack, names).await?;
             }
             Step::AwaitRunning(ids) => Box::pin(self.await_running(ids)).await?,
-            Step::Edit(new, _) | Step::Release(new) => {
-                if let Step::Edit(_, line) = step {
-                    self.cx.line(line)?;
-                }
+            Step::Edit(new, line) => {
+                self.cx.line(line)?;
                 Box::pin(self.rewrite(new, is_repeated)).await?;
-                if let Some(watch) = &mut self.watch {
-                    watch.add(&new.spec.name, new.operation);
-                }
+                self.add_to_watch(new);
             }
-            Step::Hold(new) => Box::pin(self.rewrite(new, is_repeated)).await?,
+            Step::Hold(new, hold) => Box::pin(self.hold(new, hold, is_repeated)).await?,
+            Step::Release(new) => Box::pin(self.release(new, is_repeated)).await?,
             Step::CopyVolume { from, to } => {
                 Box::pin(volumes::copy(self.cx, from, to, self.stack.0)).await?;
             }
@@ -226,7 +226,7 @@ impl<'a> Rollout<'a> {
         let problems =
             ready::until_running(self.cx, ids, false, START_TIMEOUT, &mut *board).await?;
         if problems.is_empty() {
-            return ready::check_released(self.cx, self.stack).await;
+            return Ok(());
         }
         Err(Error::message(format!(
             "{} is not ready:\n  {}",
@@ -236,10 +236,48 @@ impl<'a> Rollout<'a> {
     }
 
     async fn rewrite(&self, new: &Submission, is_repeated: bool) -> Result {
-        if is_repeated && self.was_submitted(new.old.as_ref(), &new.spec).await? {
+        let Some(old) = &new.old else {
+            return Ok(());
+        };
+        if is_repeated && self.was_submitted(Some(old), &new.spec).await? {
             return Ok(());
         }
-        self.submitter.rewrite(new.old.as_ref(), &new.spec).await
+        self.submitter.rewrite(old, &new.spec).await
+    }
+
+    async fn hold(&self, new: &Submission, hold: &Hold, is_repeated: bool) -> Result {
+        let Some(old) = &new.old else {
+            if is_repeated && self.was_submitted(None, &new.spec).await? {
+                return Ok(());
+            }
+            return self.submitter.create_held(&new.spec, hold).await;
+        };
+
+        let held = self.cx.hold_service(&old.id, hold).await;
+        held.map_err(failed("stop", "service", &old.spec.name))?;
+        if old.spec == new.spec {
+            return Ok(());
+        }
+        self.rewrite(new, is_repeated).await
+    }
+
+    async fn release(&mut self, new: &Submission, is_repeated: bool) -> Result {
+        let is_same = new.old.iter().any(|old| old.spec == new.spec);
+        if !is_same || self.submitter.with_registry_auth {
+            self.rewrite(new, is_repeated).await?;
+        }
+
+        let name = &new.spec.name;
+        let released = self.cx.release_service(name).await;
+        released.map_err(failed("start", "service", name))?;
+        self.add_to_watch(new);
+        Ok(())
+    }
+
+    fn add_to_watch(&mut self, new: &Submission) {
+        if let Some(watch) = &mut self.watch {
+            watch.add(&new.spec.name, new.operation);
+        }
     }
 
     async fn create_network(&self, network: &NetworkCreate) -> Result {
@@ -374,9 +412,7 @@ impl<'a> Rollout<'a> {
         if !(is_repeated && self.was_submitted(old, &spec).await?) {
             self.submitter.submit(old, &spec).await?;
         }
-        if let Some(watch) = &mut self.watch {
-            watch.add(&spec.name, submission.operation);
-        }
+        self.add_to_watch(submission);
         Ok(())
     }
 

@@ -8,7 +8,7 @@ use shoal_api_types::{
 use super::wait::Wait;
 use crate::{
     error::{Error, Result},
-    model::{held, stack::Stack},
+    model::stack::Stack,
 };
 
 /// How a wait treats the tasks of a node that is down.
@@ -30,7 +30,7 @@ pub async fn until_ended(
 ) -> Result<Vec<String>> {
     wait.until(async |is_late| {
         let mut tasks = api.tasks(&Stack(stack).filters()).await?;
-        tasks.retain(|task| selected(task) && may_run(task));
+        tasks.retain(|task| selected(task) && !task.status.state.is_terminal());
 
         let mut down = Vec::new();
         if down_nodes == DownNodes::Ignored && !tasks.is_empty() {
@@ -46,9 +46,4 @@ pub async fn until_ended(
         }
         Ok(tasks.is_empty().then(|| down.iter().map(|node| node.name().to_owned()).collect()))
     }).await
-}
-
-/// A held job has a task that no node accepts.
-fn may_run(task: &Task) -> bool {
-    !(task.status.state.is_terminal() || (task.node_id.is_empty() && held::has_no_node(&task.spec)))
 }

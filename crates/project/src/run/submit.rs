@@ -4,7 +4,7 @@ use shoal_api_types::{
     client::Filters,
     wire::{Service, ServiceSpec},
 };
-use shoal_types::image::digest_of;
+use shoal_types::{image::digest_of, object::project::Hold};
 
 use super::{context::Context, pin, retry::concurrently};
 use crate::{
@@ -42,30 +42,37 @@ impl<'a> Submitter<'a> {
 
     /// Like [`Self::submit`], for a spec that comes from the cluster. The service keeps its image,
     /// and the fields that this client does not know.
-    pub(super) async fn rewrite(&self, old: Option<&Service>, spec: &ServiceSpec) -> Result {
+    pub(super) async fn rewrite(&self, old: &Service, spec: &ServiceSpec) -> Result {
         let (cx, name) = (self.cx, &spec.name);
         let auth = cx.credentials(spec, self.with_registry_auth)?;
-        let warnings = if let Some(old) = old {
-            let mut service = cx.edit_service(&old.id).await?;
-            if service.spec == *spec && auth.is_none() {
-                return Ok(());
-            }
-            if service.version != old.version && service.spec != old.spec {
-                return Err(Error::message(format!(
-                    "{name} has changed since the plan was made: run the command again"
-                )));
-            }
+        let mut service = cx.edit_service(&old.id).await?;
+        if service.spec == *spec && auth.is_none() {
+            return Ok(());
+        }
+        if service.version != old.version && service.spec != old.spec {
+            return Err(Error::message(format!(
+                "{name} has changed since the plan was made: run the command again"
+            )));
+        }
 
-            service.spec.clone_from(spec);
-            let update = cx.update_service(&service).flag("keepImage", true);
-            let updated = update.registry_auth(auth.as_deref()).await;
-            updated.map_err(failed("update", "service", name))?.warnings
-        } else {
-            let created = cx.create_service(spec, auth.as_deref()).await;
-            created.map_err(failed("create", "service", name))?.warnings
-        };
-
+        service.spec.clone_from(spec);
+        let update = cx.update_service(&service).flag("keepImage", true);
+        let updated = update.registry_auth(auth.as_deref()).await;
+        let warnings = updated.map_err(failed("update", "service", name))?.warnings;
         cx.notes(warnings.into_iter().flatten());
+        Ok(())
+    }
+
+    pub(super) async fn create_held(&self, spec: &ServiceSpec, hold: &Hold) -> Result {
+        let auth = self.cx.credentials(spec, self.with_registry_auth)?;
+        let create = self.cx.create_service(spec, auth.as_deref());
+        let created = create
+            .query("hold", serde_json::json!(hold).to_string())
+            .await;
+        let warnings = created
+            .map_err(failed("create", "service", &spec.name))?
+            .warnings;
+        self.cx.notes(warnings.into_iter().flatten());
         Ok(())
     }
 

@@ -168,6 +168,7 @@ impl History {
             follows_restore: deployments.follows_restore,
             follows_git: deployments.follows_git,
             has_updates: deployments.has_updates,
+            has_holds: deployments.has_holds,
             commit: deployments.commit,
             losses: deployments.losses,
             storage: Storage {

@@ -250,6 +250,9 @@ impl Pending {
         if self.was_rolled_back(service) {
             return task_failed("the update was rolled back");
         }
+        if service.is_held() {
+            return Outcome::Done("stopped".to_owned());
+        }
         if let Some(schedule) = schedule::status(service) {
             return Outcome::Done(format!("next run at {}", human::utc(schedule.next_run)));
         }

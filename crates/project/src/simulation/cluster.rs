@@ -15,7 +15,7 @@ use shoal_api_types::{
 use shoal_compose as compose;
 use shoal_compose::Sources;
 use shoal_image_name::digest::Digest;
-use shoal_types::{ServiceId, Timestamp};
+use shoal_types::{ServiceId, Timestamp, object::project::Hold};
 
 use crate::{
     error::Result,
@@ -29,7 +29,7 @@ use crate::{
         spec::{self, mounts},
         stack::NAMESPACE,
         step::{Plan, Step},
-        survey::{Survey, labelled_activity},
+        survey::{Survey, held_activity, hold_of, members_under},
     },
     plan::{
         decide::{Decision, Prepared, Source, decide},
@@ -209,7 +209,8 @@ impl Cluster {
             },
             tasks: self.stack.tasks.clone(),
             history: History {
-                activity: labelled_activity(name, all),
+                activity: held_activity(name, all),
+                has_holds: true,
                 ..self.history.clone()
             },
             variables: Some(self.variables.clone()),
@@ -298,10 +299,15 @@ impl Cluster {
             Step::Store(kind, spec, _) | Step::CopyData(kind, spec, _) => {
                 drop(self.store(*kind, spec));
             }
-            Step::Submit(new) | Step::Edit(new, _) | Step::Hold(new) | Step::Release(new) => {
-                return Some(
-                    self.write(new.bind(|kind, name| Some(self.file(kind, name)?.id.clone()))),
-                );
+            Step::Submit(new) | Step::Edit(new, _) | Step::Hold(new, _) | Step::Release(new) => {
+                let spec = new.bind(|kind, name| Some(self.file(kind, name)?.id.clone()));
+                let service = self.write(spec);
+                match step {
+                    Step::Hold(_, hold) => self.set_held(&service, Some(hold)),
+                    Step::Edit(..) => {}
+                    _ => self.set_held(&service, None),
+                }
+                return self.stack.service(&service.spec.name).cloned();
             }
             Step::Revert {
                 service,
@@ -311,6 +317,50 @@ impl Cluster {
             _ => {}
         }
         None
+    }
+
+    /// Holds or releases `service`, and then settles the hold with the cluster's function.
+    fn set_held(&mut self, service: &Service, hold: Option<&Hold>) {
+        let Some(stack) = service.spec.labels.get(NAMESPACE) else {
+            return;
+        };
+        let Some(current) = hold
+            .or_else(|| hold_of(stack, &self.stack.services))
+            .cloned()
+        else {
+            return;
+        };
+        for own in self
+            .stack
+            .services
+            .iter_mut()
+            .filter(|own| own.id == service.id)
+        {
+            own.held = hold.map(Hold::effect);
+        }
+
+        let given = hold.iter().flat_map(|own| own.projects(stack));
+        for name in given {
+            self.set_hold(name, hold);
+        }
+        let services = self.stack.services.clone();
+        for (name, next) in current.settle(stack, &|name| members_under(&current, name, &services))
+        {
+            self.set_hold(name, next.as_ref());
+        }
+    }
+
+    fn set_hold(&mut self, stack: &str, hold: Option<&Hold>) {
+        for service in &mut self.stack.services {
+            if service
+                .spec
+                .labels
+                .get(NAMESPACE)
+                .is_some_and(|own| own == stack)
+            {
+                service.hold = hold.cloned();
+            }
+        }
     }
 
     fn file(&self, kind: DataKind, name: &str) -> Option<&Secret> {

@@ -17,7 +17,6 @@ use super::cluster::Cluster;
 use crate::{
     error::{Error, Result},
     model::{
-        held,
         options::Options,
         spec::mounts,
         step::{Plan, Step},
@@ -98,11 +97,7 @@ impl World {
     fn running(&self, name: &str) -> Vec<&Service> {
         let services = self.cluster.stack.services.iter();
         services
-            .filter(|own| {
-                own.spec.name.starts_with(name)
-                    && own.spec.mode.replicas() != Some(0)
-                    && !held::has_no_node(&own.spec.task_template)
-            })
+            .filter(|own| own.spec.name.starts_with(name) && !own.is_held())
             .collect()
     }
 

@@ -1,11 +1,10 @@
 //! A stopped project beside one-time commands, dependencies and failures.
 
-use shoal_api_types::wire::{ServiceStatus, TaskState};
+use shoal_api_types::wire::{Service, ServiceStatus, TaskState};
 
 use super::cluster::{Cluster, Planned};
 use crate::{
     model::{
-        held,
         options::Options,
         step::{Plan, Step},
     },
@@ -101,13 +100,7 @@ fn a_deployment_awaits_each_service_that_it_starts_and_its_undo_stops_them() {
     execute(&mut cluster, &planned.plan);
     let back = undo(&before, &cluster.stack, &planned.names, &cluster.history).unwrap();
     execute(&mut cluster, &back);
-    assert!(
-        cluster
-            .stack
-            .services
-            .iter()
-            .all(|own| held::is_held(&own.spec))
-    );
+    assert!(cluster.stack.services.iter().all(Service::is_held));
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use shoal_types::{
-    object::{Fork, ForkPhase, StackRecord, kind},
+    object::{Fork, ForkPhase, Project},
     spec::stack_of,
 };
 
@@ -13,7 +13,7 @@ impl State {
     /// Returns what `stack` was copied from, if it is a fork. That includes a fork that is being
     /// created or removed, and one from before a restore of the managers.
     pub fn fork_of(&self, stack: &str) -> Option<&Fork> {
-        existing(self.get_by_name::<kind::StackRecord>(stack)?)
+        existing(self.project(stack)?)
     }
 
     /// Returns the fork that an object with these labels belongs to.
@@ -23,12 +23,12 @@ impl State {
 
     /// Returns all forks with their names.
     pub fn forks(&self) -> impl Iterator<Item = (&str, &Fork)> {
-        self.list::<kind::StackRecord>()
-            .filter_map(|record| Some((record.name.as_str(), existing(record)?)))
+        self.projects()
+            .filter_map(|project| Some((project.name.as_str(), existing(project)?)))
     }
 }
 
-fn existing(record: &StackRecord) -> Option<&Fork> {
-    let fork = record.extensions.fork.as_deref();
+fn existing(project: &Project) -> Option<&Fork> {
+    let fork = project.body.origin.as_deref();
     fork.filter(|fork| fork.phase != ForkPhase::Removed)
 }

@@ -2,11 +2,11 @@
 
 use shoal_types::{
     image::KEEP_LABEL,
-    object::{AnyNamed, Kind},
+    object::{AnyNamed, Kind, kind},
     spec::{PortConfig, PublishMode, stack_of},
 };
 
-use super::{AddressOwner, State, images::has_tracked_image, mounts};
+use super::{AddressOwner, State, images::has_tracked_image, migrate, mounts};
 use crate::{ObjectChange, Table};
 
 impl State {
@@ -47,6 +47,9 @@ impl State {
                     let is_list = o.kind() == Kind::Config && o.labels().contains_key(KEEP_LABEL);
                     is_list.then(|| (o.id(), ()))
                 });
+                for object in before.iter().chain(after) {
+                    self.index_project(object);
+                }
             }
             ObjectChange::Service { before, after } => {
                 replace(&mut self.services, before, after, |s| s.id);
@@ -61,20 +64,20 @@ impl State {
                 reindex(&mut self.ports, before, after, |s| {
                     let given = s.endpoint.iter().flat_map(|e| numbered(&e.ports));
                     given
-                        .chain(numbered(&s.spec.endpoint.ports))
+                        .chain(numbered(s.ports()))
                         .filter(|port| port.mode == PublishMode::Ingress)
                         .map(|port| ((port.protocol, port.published), s.id))
                 });
                 reindex(&mut self.host_ports, before, after, |s| {
-                    numbered(&s.spec.endpoint.ports)
+                    numbered(s.ports())
                         .filter(|port| port.mode == PublishMode::Host)
                         .map(|port| ((port.protocol, port.published, s.id), ()))
                 });
                 reindex(&mut self.routed, before, after, |s| {
-                    (!s.spec.extensions.routes.is_empty()).then_some((s.id, ()))
+                    (!s.routes().is_empty()).then_some((s.id, ()))
                 });
                 reindex(&mut self.route_hosts, before, after, |s| {
-                    let routes = s.spec.extensions.routes.iter().enumerate();
+                    let routes = s.routes().iter().enumerate();
                     routes.map(|(position, route)| ((route.host.clone(), s.id, position), ()))
                 });
                 reindex(&mut self.stack_services, before, after, |s| {
@@ -93,6 +96,9 @@ impl State {
                 });
                 reindex(&mut self.volume_services, before, after, |s| {
                     mounts::service_keys(s).map(|key| ((key, s.id), ()))
+                });
+                reindex(&mut self.labelled, before, after, |s| {
+                    migrate::is_labelled(s).then_some((s.id, ()))
                 });
                 self.count_image_uses(before.as_deref(), after.as_deref());
             }
@@ -115,6 +121,29 @@ impl State {
                         .map(move |a| ((a.network, a.addr), owner))
                 });
             }
+        }
+    }
+
+    /// Updates the project that `object` is, or that it is an earlier record of.
+    fn index_project(&mut self, object: &AnyNamed) {
+        let name = match object {
+            AnyNamed::Project(project) => Some(project.name.as_str()),
+            other => migrate::project_name(other),
+        };
+        let Some(name) = name.map(str::to_owned) else {
+            return;
+        };
+
+        let records = migrate::records(self, &name);
+        let stored = self.get_by_name::<kind::Project>(&name).cloned();
+        match stored.or_else(|| migrate::project(&name, &records)) {
+            Some(project) => drop(self.projects.insert(name.clone(), project)),
+            None => drop(self.projects.remove(&name)),
+        }
+        if records.is_empty() {
+            self.earlier_records.remove(&name);
+        } else {
+            self.earlier_records.insert(name, ());
         }
     }
 }

@@ -5,9 +5,11 @@ mod feature_level;
 mod forks;
 mod images;
 mod index;
+pub mod migrate;
 mod mounts;
 mod points;
 mod preconditions;
+mod projects;
 mod recovery;
 mod routes;
 pub(crate) mod snapshot;
@@ -20,7 +22,7 @@ use std::{net::Ipv4Addr, sync::Arc};
 
 use shoal_types::{
     Id, NetworkId, NodeId, ObjectId, ServiceId, TaskId, Timestamp, Version,
-    object::{AnyNamed, Cluster, Kind, Named, NamedKind, Network, Node, Service, Task},
+    object::{AnyNamed, Cluster, Kind, Named, NamedKind, Network, Node, Project, Service, Task},
     spec::Protocol,
 };
 
@@ -68,6 +70,12 @@ pub struct State {
     volume_tasks: Table<(String, TaskId), ServiceId>,
     /// The volumes that stand for host directories.
     directories: Table<ObjectId, ()>,
+    /// The stored projects, and those that still consist of the records of an earlier release.
+    projects: Table<String, Arc<Project>>,
+    /// The names of the projects that have such records.
+    earlier_records: Table<String, ()>,
+    /// The services whose current or previous spec has the hold of an earlier release.
+    labelled: Table<ServiceId, ()>,
 }
 
 /// The holder of an address in a network.

@@ -4,16 +4,13 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use shoal_types::{
     ServiceId, TaskId, anonymous,
-    object::{
-        Service, Task,
-        project::{RENAME_LABEL, STOPPED_LABEL},
-    },
-    spec::{MountKind, ServiceMode, TaskSpec, stack_of},
+    object::{Service, Task},
+    spec::{MountKind, TaskSpec, stack_of},
 };
 
 use super::State;
 
-/// The key of an object whose volumes are known only after expanding a template or a label.
+/// The key of an object whose volumes are known only after expanding a template.
 const ANY: &str = "";
 
 fn key_of(name: &str) -> Option<String> {
@@ -33,9 +30,6 @@ fn mount_keys(spec: &TaskSpec) -> impl Iterator<Item = String> {
 
 pub(super) fn service_keys(service: &Service) -> impl Iterator<Item = String> {
     let labels = &service.spec.labels;
-    // A held service without a number of replicas keeps its mounts in the label.
-    let hides_mounts = !matches!(service.spec.mode, ServiceMode::Replicated { .. })
-        && (labels.contains_key(STOPPED_LABEL) || labels.contains_key(RENAME_LABEL));
     let plugins = service.spec.task.container.mounts.iter();
     let plugins = plugins.filter_map(|mount| match &mount.kind {
         MountKind::PluginVolume { name, .. } => key_of(name),
@@ -43,7 +37,6 @@ pub(super) fn service_keys(service: &Service) -> impl Iterator<Item = String> {
     });
     mount_keys(&service.spec.task)
         .chain(plugins)
-        .chain(hides_mounts.then(|| ANY.to_owned()))
         .chain(stack_of(labels).map(|_| service.anonymous_prefix()))
 }
 

@@ -52,6 +52,7 @@ impl State {
     /// Checks that no service has the host or the ports that the web page would need.
     pub fn check_page(&self, page: &Route) -> Result<(), Rejection> {
         self.services()
+            .filter(|service| service.is_published())
             .try_for_each(|service| check_beside_page(page, &service.spec))
     }
 
@@ -91,7 +92,7 @@ impl State {
     /// Returns the service that `auth` names, if routers reach it: it needs a route to the port.
     pub fn auth_service(&self, auth: &ForwardAuth) -> Option<&Arc<Service>> {
         self.service_named(&auth.service)
-            .filter(|service| auth.is_served_by(&service.spec))
+            .filter(|service| service.is_published() && auth.is_served_by(&service.spec))
     }
 
     pub fn has_routes(&self) -> bool {
@@ -115,7 +116,7 @@ impl State {
 
     /// Returns the network in which routers reach new tasks of `service`: the first one that the tasks are attached to.
     pub fn route_network(&self, service: &Service) -> Option<&Arc<Network>> {
-        let mut ports = service.spec.endpoint.ports.iter();
+        let mut ports = service.ports().iter();
         match service.spec.task.networks.first() {
             Some(first) => self.network(&first.network),
             None if ports.any(|port| port.mode == PublishMode::Ingress) => {

@@ -1,4 +1,4 @@
-//! The record of a project that follows a Git repository, the tags of its images, or both.
+//! The source of a project that follows a Git repository, the tags of its images, or both.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -12,13 +12,6 @@ use crate::{
     selection::{Selection, StoredFile},
     unattended::Report,
 };
-
-/// The body of a [`Follow`](super::Follow).
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct FollowState {
-    #[serde(with = "super::deployment::as_json")]
-    pub following: Following,
-}
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]

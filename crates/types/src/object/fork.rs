@@ -11,10 +11,12 @@ use serde::{Deserialize, Serialize};
 use super::Deployer;
 use crate::{Allow, NodeId};
 
-/// Marks a [`StackRecord`](super::StackRecord), before the fork has any data.
+/// The origin of a project that is a fork. It is stored before the fork has any data.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Fork {
+    /// A random number that tells the fork from an earlier one of the same name.
+    pub id: u64,
     /// The stack that was copied. It may have been removed since.
     pub source: String,
     pub purpose: ForkPurpose,

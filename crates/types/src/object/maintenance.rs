@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::spec::Cidr;
 
-/// The body of a [`Maintenance`](super::Maintenance).
+/// The settings of the maintenance page.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MaintenanceState {
     /// Plain text for visitors, or empty.

@@ -13,12 +13,12 @@ use super::{
     backup::{BackupSettings, BackupState},
     certificate::CertificateState,
     deployment::{DeploymentState, LeaseState},
-    follow::FollowState,
+    earlier::{FollowState, RestoreState, StackState},
     homes::HomesState,
     maintenance::MaintenanceState,
     meta::Meta,
-    point::{PointState, RestoreState},
-    stack::StackState,
+    point::PointState,
+    project::ProjectState,
     token::TokenState,
     volume::VolumeState,
 };
@@ -204,16 +204,18 @@ named_kinds! {
     BackupConfig(BackupSettings): "backup target", check check_backup_config;
     /// The state of the backups of the volume with this name, or of the cluster.
     BackupRecord(BackupState): "backup", check check_backup_record;
-    /// The routes of the stack with this name answer with the maintenance page.
+    /// An [earlier](super::earlier) form of a project's `maintenance`.
     Maintenance(MaintenanceState): "maintenance", check check_stack_object;
-    /// The expiry or the removal of the stack with this name.
+    /// An [earlier](super::earlier) form of a project's `origin`, `expiry` and `removal`.
     StackRecord(StackState): "stack", check check_stack_object;
     /// A restore point whose data is in snapshots on the nodes. Its name is `STACK/ID`.
     LocalPoint(PointState): "restore point", check check_stack_object;
-    /// The current or last restore of the stack with this name.
+    /// An [earlier](super::earlier) form of a project's `restore`.
     ProjectRestore(RestoreState): "restore", check check_stack_object;
-    /// What the stack with this name follows, and the results of its automatic updates.
+    /// An [earlier](super::earlier) form of a project's `source`.
     Follow(FollowState): "follow record", check check_stack_object;
+    /// What the cluster stores about the stack with this name, apart from its members and history.
+    Project(ProjectState): "stack", check check_stack_object;
 }
 
 pub type LeaseId = Id<kind::Lease>;
@@ -235,6 +237,7 @@ impl Kind {
             | Self::LocalPoint
             | Self::ProjectRestore
             | Self::Follow
+            | Self::Project
             | Self::Maintenance => name.to_owned(),
             _ => name.to_lowercase(),
         }

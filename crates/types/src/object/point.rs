@@ -88,15 +88,6 @@ impl SavedProject {
     }
 }
 
-/// The body of a [`ProjectRestore`](super::ProjectRestore).
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RestoreState {
-    #[serde(with = "as_json")]
-    pub progress: RestoreProgress,
-    /// The objects to return to. Empty once they are in place, or the restore has ended.
-    pub project: SavedProject,
-}
-
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct RestoreProgress {

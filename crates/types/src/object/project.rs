@@ -1,16 +1,15 @@
-//! The life cycle of a project: what it is doing, and which actions that allows.
+//! A project: its stored fields, what it is doing, and which actions that allows.
 //!
-//! The activity is derived from records and from the labels of services, and is never stored.
-//!
-//! Both names of a rename are renaming until the labels of one are gone. The other is then renamed.
+//! The activity is derived from the fields and the lease, and is never stored.
 
-mod labels;
+mod hold;
+mod state;
 
 use serde::{Deserialize, Serialize};
 
-pub use self::labels::{
-    MIGRATION_LABEL, MIGRATION_NO_NODE, MIGRATION_SOURCE_LABEL, Member, RENAME_LABEL,
-    RENAME_NO_NODE, RenameMark, RenamePhase, STOPPED_LABEL, STOPPED_NO_NODE, from_labels,
+pub use self::{
+    hold::{Held, Hold, LeftData, Members, Migration, RenamePhase, Renaming},
+    state::{DataEntry, MaintenanceMode, ProjectField, ProjectState, Restore},
 };
 
 /// What a project is doing.

@@ -1,4 +1,4 @@
-//! The record of a stack that expires, or that is being removed with its volumes.
+//! The expiry of a stack, and its removal with its volumes.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -8,18 +8,6 @@ use std::{
 use serde::{Deserialize, Serialize};
 
 use crate::{KeptCause, NodeId, Timestamp, spec::stack_of};
-
-/// The body of a [`StackRecord`](super::StackRecord).
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct StackState {
-    /// The cluster's epoch in which the record applies. A record from a backup may describe an
-    /// earlier stack of the same name, so it removes nothing.
-    pub epoch: Option<u16>,
-    #[serde(with = "super::deployment::as_json")]
-    pub expiry: Option<Expiry>,
-    #[serde(with = "super::deployment::as_json")]
-    pub removal: Option<StackRemoval>,
-}
 
 /// A countdown, which leaders advance by their monotonic clocks.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -45,6 +33,8 @@ impl Expiry {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct StackRemoval {
+    /// Identifies the removal. Logs from before this time belong to the removed stack.
+    pub started_at: Timestamp,
     pub data: StackData,
     /// 0 while the tasks stop. It rises whenever all nodes must be asked again.
     pub sweep: u32,

@@ -65,7 +65,7 @@ pub(super) async fn perform(
             let replicated = service.spec.mode.replicated.as_mut();
             replicated.ok_or(ActionError::NotReplicated)?.replicas = Some(replicas);
             let message = format!("Scaling {} to {replicas}.", service.spec.name);
-            (api.update_service(&service), message)
+            (api.scale_service(&service), message)
         }
         Action::Restart => {
             let mut service = edit().await?;

@@ -186,5 +186,5 @@ fn project_rolls_back_with_its_data(host: &Host) {
     assert!(read("environ").contains("V=1\0"));
     assert_eq!(read("root/rows/rows"), "row\n");
     let configs = shoal(host, "config ls --format {{.Name}}");
-    assert_eq!(configs.replace("shoal.data.notes\n", ""), "web.conf\n");
+    assert_eq!(configs, "web.conf\n");
 }

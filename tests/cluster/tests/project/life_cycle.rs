@@ -1,10 +1,10 @@
-//! The leader's side of a project's life cycle. The tests write the labels as a client would.
+//! The leader's side of a project's life cycle.
 
 use std::fs;
 
 use cluster_tests::{
     Host,
-    line::{contains_all, load_busybox, refused, shoal, try_shoal},
+    line::{contains_all, docker, load_busybox, refused, shoal, try_docker, try_shoal},
     wait_for,
 };
 use serde_json::{Value, json};
@@ -48,11 +48,23 @@ fn an_unfinished_rename_is_a_problem_and_keeps_the_only_copy() {
     let host = &Host::local();
     deploy(host);
     run(host, "project exec db touch /var/lib/postgresql/data/row");
-    let mark = json!({"other": "store", "phase": "replaced", "replicas": 1});
-    shoal(
-        host,
-        &format!("service update -d --replicas 0 --label-add shoal-stack.rename={mark} shop_db"),
-    );
+    // A client was killed after it had stopped the old name, and the new services are gone.
+    let spec = json!({"Name": "shop", "Action": "rename"});
+    let lease = host.api("POST", "/swarm/leases/create", Some(&spec));
+    let lease = lease["ID"].as_str().unwrap();
+    let hold = json!({"cause": "renaming", "from": "shop", "to": "store", "phase": "copying"});
+    let mut curl = host.in_network("curl");
+    curl.args(["-fsS", "--unix-socket", &host.path("shoal.sock")])
+        .args([
+            "-H",
+            &format!("X-Shoal-Lease: {lease}"),
+            "--json",
+            &hold.to_string(),
+        ])
+        .arg("http://shoal/services/shop_db/hold");
+    assert!(curl.status().unwrap().success());
+    let release = format!("/swarm/leases/{lease}/release");
+    host.api("POST", &release, Some(&json!({"Outcome": "unfinished"})));
 
     let remedy = "project -p shop rename --undo store";
     await_status(host, remedy);
@@ -87,17 +99,42 @@ fn a_second_database_server_is_a_problem_until_the_suggested_command_runs() {
 }
 
 #[test]
-fn a_token_stops_a_service_but_stores_no_privilege_in_a_label() {
+fn a_stop_changes_no_spec_and_only_scaling_or_a_start_ends_it() {
+    let host = &Host::local();
+    deploy(host);
+    let inspect = || host.json(&["service", "inspect", "shop_db"])[0].clone();
+    let before = inspect();
+    run(host, "project stop");
+    let after = inspect();
+    assert_eq!(
+        (&after["Spec"], &after["PreviousSpec"]),
+        (&before["Spec"], &before["PreviousSpec"])
+    );
+    assert_eq!(shoal(host, "service ls --format {{.Replicas}}"), "0/0\n");
+
+    // Docker's client would wait for tasks forever.
+    let update = "service update --env-add A=1 shop_db";
+    refused(&try_docker(host, update), "shoal project -p shop start");
+    contains_all(&shoal(host, update), &["stays stopped"]);
+    assert_eq!(
+        (activity(host), shoal(host, "ps -q")),
+        ("stopped".into(), String::new())
+    );
+
+    docker(host, "service scale -d shop_db=1");
+    host.wait_running("shop_db", 1);
+    assert_eq!(activity(host), "idle");
+}
+
+#[test]
+fn a_token_stops_its_project_but_cannot_hide_settings_in_a_label() {
     let host = &Host::new()
         .unwrap()
         .with_args(&["--api-addr", "127.0.0.1:2376"])
         .into_local();
     deploy(host);
     let token = shoal(host, "token create ci --role deploy --stack shop");
-    let label = |name: &str, value: Value| {
-        let line = format!(
-            "service update -d --replicas 0 --constraint-add node.id==project-stopped --label-add shoal-stack.{name}={value} shop_db"
-        );
+    let errors = |line: &str| {
         let output = host
             .in_network(cluster_tests::binary())
             .args(line.split(' '))
@@ -107,26 +144,14 @@ fn a_token_stops_a_service_but_stores_no_privilege_in_a_label() {
             .output();
         String::from_utf8(output.unwrap().stderr).unwrap()
     };
-    let mount =
-        |kind, source| json!({"mounts": [{"Type": kind, "Source": source, "Target": "/m"}]});
 
-    for (name, value) in [
-        ("rename", json!({"other": "blog"})),
-        ("stopped", mount("bind", host.path("private"))),
-        (
-            "stopped",
-            json!({"ports": [{"TargetPort": 80, "PublishedPort": 8080}]}),
-        ),
-        (
-            "stopped",
-            json!({"labels": {"com.docker.stack.namespace": "blog"}}),
-        ),
-    ] {
-        contains_all(&label(name, value), &["access denied"]);
+    // The leader would convert such a label of the previous release into a mount.
+    let hidden = json!({"mounts": [{"Type": "bind", "Source": "/etc", "Target": "/m"}]});
+    let update = format!("service update -d --label-add shoal-stack.stopped={hidden} shop_db");
+    contains_all(&errors(&update), &["no longer supported"]);
+
+    for (command, expected) in [("stop", "stopped"), ("start", "idle")] {
+        let errors = errors(&format!("project -p shop {command}"));
+        assert_eq!(activity(host), expected, "{errors}");
     }
-
-    let mut own = mount("volume", "shop_more".to_owned());
-    own["mounts"][0]["VolumeOptions"] = json!({"Labels": {"com.docker.stack.namespace": "shop"}});
-    let errors = label("stopped", own);
-    assert_eq!(activity(host), "stopped", "{errors}");
 }

@@ -1,5 +1,7 @@
 //! The endpoints of the swarm and its nodes, services, tasks, secrets and configs.
 
+use shoal_types::object::project::Hold;
+
 use crate::{
     client::{
         call::{Call, Client},
@@ -135,20 +137,44 @@ impl Client {
         self.service(service, false).editable()
     }
 
+    /// Stores the edited spec. A service that is held stays held.
     pub fn update_service(&self, service: &Editable<wire::Service>) -> Call<wire::ServiceUpdated> {
-        let path = ["services", &service.id, "update"];
-        self.update(&path, service.version, &service.modified_spec())
+        self.store_service(service, &service.modified_spec(), "keep")
+    }
+
+    /// Like [`Self::update_service`], but starts a service that is held.
+    pub fn scale_service(&self, service: &Editable<wire::Service>) -> Call<wire::ServiceUpdated> {
+        self.store_service(service, &service.modified_spec(), "release")
+    }
+
+    fn store_service(
+        &self,
+        service: &wire::Service,
+        spec: &impl serde::Serialize,
+        on_hold: &str,
+    ) -> Call<wire::ServiceUpdated> {
+        self.update(&["services", &service.id, "update"], service.version, spec)
+            .query("hold", service.held.map_or("", |_| on_hold))
             .decode()
     }
 
-    /// Replaces the whole spec of `service`. Use [`Self::update_service`] to change a part of it.
+    /// Ends the tasks of a service, and gives its project the `hold`. This needs the project's lease.
+    pub fn hold_service(&self, service: &str, hold: &Hold) -> Call<()> {
+        self.post(&["services", service, "hold"]).json(hold)
+    }
+
+    /// The inverse of [`Self::hold_service`]. The project's hold ends with its last held service.
+    pub fn release_service(&self, service: &str) -> Call<()> {
+        self.delete(&["services", service, "hold"])
+    }
+
+    /// Replaces the whole spec of `service`, and starts it if it is held. Use [`Self::update_service`] to change a part of it.
     pub fn replace_service(
         &self,
         service: &wire::Service,
         spec: &wire::ServiceSpec,
     ) -> Call<wire::ServiceUpdated> {
-        self.update(&["services", &service.id, "update"], service.version, spec)
-            .decode()
+        self.store_service(service, spec, "release")
     }
 
     /// Replaces a service's registry credentials without an update. Docker lacks this endpoint.

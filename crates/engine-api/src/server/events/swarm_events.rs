@@ -127,14 +127,22 @@ fn of_object(object: &ObjectChange, at: Timestamp) -> Option<Event> {
             if matches!(object, AnyNamed::Lease(_)) {
                 return None;
             }
-            // The events of a stack's objects show its removal, restore or update.
-            if matches!(
-                object,
-                AnyNamed::StackRecord(_)
-                    | AnyNamed::LocalPoint(_)
-                    | AnyNamed::ProjectRestore(_)
-                    | AnyNamed::Follow(_)
-            ) {
+            // The events of a project's objects show its removal, restore or update.
+            if let AnyNamed::Project(project) = object {
+                let [old, new] = [before, after].map(|own| match own {
+                    Some(AnyNamed::Project(own)) => own.body.maintenance.as_deref(),
+                    _ => None,
+                });
+                let action = (old != new).then(|| action(old.is_some(), new.is_some()))?;
+                return swarm(
+                    "maintenance",
+                    action,
+                    project.id.to_string(),
+                    named(&project.name),
+                );
+            }
+            if matches!(object, AnyNamed::LocalPoint(_)) || shoal_manager::is_earlier_record(object)
+            {
                 return None;
             }
             // The homes of groups are internal to the scheduler.

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use axum::extract::Path;
-use http::StatusCode;
+use http::{HeaderMap, StatusCode};
 use shoal_engine::clock::now;
 use shoal_manager::{
     State,
@@ -11,13 +11,14 @@ use shoal_manager::{
         activity,
         deployments::{self, Outcome, data},
         lease::{Acquisition, LeaseRequest},
+        migrate,
     },
 };
 use shoal_types::{
     Id,
     object::{
         Deployer, Deployment, DeploymentState, HistoryResult, Kind, Lease, LeaseId, NamedKind,
-        Service, kind,
+        Service, kind, project,
     },
     spec::{FileReference, STACK_LABEL, stack_of},
 };
@@ -99,6 +100,7 @@ pub(crate) async fn list(
         follows_restore: deployments::follows_restore(&state, stack),
         rewound_at: deployments::data::rewound_at(&state, stack).map(Into::into),
         follows_git,
+        has_holds: migrate::is_finished(&state, stack),
         has_updates: shoal_manager::projects::follow::is_followed(&state, stack),
     }))
 }
@@ -106,13 +108,15 @@ pub(crate) async fn list(
 /// Returns `None` for a config that has the labels of a record, but other content.
 fn show(record: &Deployment) -> Option<wire::DeploymentRecord> {
     let body = &record.body;
+    let mut services: Vec<_> = json::from_slice(body.services.0.as_bytes()).ok()?;
+    services.iter_mut().for_each(migrate::release);
     Some(wire::DeploymentRecord {
         id: record.id.to_string(),
         number: body.number,
         created_at: body.deployed_at.into(),
         user: body.deployer.user.clone(),
         token: body.deployer.token.clone(),
-        services: json::from_slice(body.services.0.as_bytes()).ok()?,
+        services,
     })
 }
 
@@ -158,6 +162,7 @@ fn show_lease(state: &State, stack: &str) -> Option<wire::Lease> {
 pub(crate) async fn acquire(
     backend: Backend,
     caller: Caller,
+    headers: HeaderMap,
     Json(spec): Json<wire::LeaseSpec>,
 ) -> ApiResult<(StatusCode, Json<wire::Created>)> {
     check_stack(&caller, "Name", &spec.name)?;
@@ -165,6 +170,7 @@ pub(crate) async fn acquire(
 
     let id = LeaseId::from_random(rand::random());
     let state = backend.manager()?.basis().await?;
+    super::holds::check_client(&state, &headers, &spec.name)?;
     let requester = caller
         .followed()
         .and_then(|stack| backend.manager().ok()?.storage()?.follow_requester(stack));
@@ -190,7 +196,7 @@ fn data_entries(
     state: &State,
     caller: &Caller,
     spec: &wire::LeaseSpec,
-) -> ApiResult<Vec<data::Entry>> {
+) -> ApiResult<Vec<project::DataEntry>> {
     const MAX_ENTRY: usize = 4 << 10;
 
     let mut entries = Vec::new();
@@ -213,7 +219,7 @@ fn data_entries(
             confinement.volume_name(state, &entry.alias)?;
         }
 
-        entries.push(convert_entry!(entry => data::Entry));
+        entries.push(convert_entry!(entry => project::DataEntry));
     }
     Ok(entries)
 }

@@ -9,7 +9,7 @@ use shoal_manager::{
 };
 use shoal_types::{
     fork::Setup,
-    object::{Deployer, Fork, ForkPhase, ForkPurpose, Grant, Kind, Service, kind},
+    object::{Deployer, Fork, ForkPhase, ForkPurpose, Grant, Kind, Service},
 };
 
 use super::{
@@ -154,8 +154,8 @@ pub(crate) async fn renew(
 
 /// Returns the status of a fork, also for some time after its removal.
 pub(super) fn of_stack(state: &State, name: &str) -> Option<wire::ForkStatus> {
-    let record = state.get_by_name::<kind::StackRecord>(name)?;
-    let mut shown = show(state, name, record.extensions.fork.as_deref()?);
+    let record = state.project(name)?;
+    let mut shown = show(state, name, record.body.origin.as_deref()?);
 
     if let Some(expiry) = &record.body.expiry {
         shown.expires_at = Some(expiry.counted_at.after(expiry.remaining).into());

@@ -5,12 +5,11 @@ use std::collections::BTreeSet;
 use axum::extract::Path;
 use shoal_manager::{State, maintenance_of};
 use shoal_types::{
-    Id,
-    object::{Maintenance, MaintenanceState, NodeState, Service, kind},
+    object::{MaintenanceState, NodeState, Service, project::MaintenanceMode},
     spec::{Cidr, Route, STACK_LABEL, pages},
 };
 
-use super::{deployments::check_stack, traffic::services_of};
+use super::{deployments::check_stack, traffic::services_of, volume_snapshots::storage};
 use crate::{
     server::{
         access::auth::Caller,
@@ -47,17 +46,7 @@ pub(crate) async fn start(
         .iter()
         .flat_map(|service| gaps(&state, service, &body))
         .collect();
-    if let Some(old) = state.get_by_name::<kind::Maintenance>(&stack) {
-        let new = Maintenance {
-            body,
-            ..Maintenance::clone(old)
-        };
-        manager.update_named(old.meta.version, new.into()).await?;
-    } else {
-        let mut new = Maintenance::new(Id::from_random(rand::random()), &stack, body);
-        new.labels.insert(STACK_LABEL.to_owned(), stack);
-        manager.create_named(new.into()).await?;
-    }
+    Box::pin(storage(&backend)?.set_maintenance(&stack, Some(&body))).await?;
     confirm(&*manager, changed).await
 }
 
@@ -71,19 +60,17 @@ pub(crate) async fn end(
     let state = manager.state().await?;
     let changed = describe(&state, &stack)?;
 
-    if let Some(old) = state.get_by_name::<kind::Maintenance>(&stack) {
-        manager.remove_named(Maintenance::clone(old).into()).await?;
-    }
+    Box::pin(storage(&backend)?.set_maintenance(&stack, None)).await?;
     confirm(&*manager, changed).await
 }
 
-pub(super) fn show(maintenance: &Maintenance) -> wire::Maintenance {
+pub(super) fn show((stack, maintenance): (&str, &MaintenanceMode)) -> wire::Maintenance {
     wire::Maintenance {
-        stack: maintenance.name.clone(),
-        since: maintenance.meta.created_at.into(),
-        message: maintenance.body.message.clone(),
+        stack: stack.to_owned(),
+        since: maintenance.since.into(),
+        message: maintenance.page.message.clone(),
         allow: maintenance
-            .body
+            .page
             .allow
             .iter()
             .map(ToString::to_string)
@@ -118,14 +105,14 @@ fn parse(spec: wire::MaintenanceSpec) -> ApiResult<MaintenanceState> {
 
 fn describe(state: &State, stack: &str) -> ApiResult<wire::MaintenanceChanged> {
     let services = services_of(state, stack);
-    let was_on = state.get_by_name::<kind::Maintenance>(stack).is_some();
+    let was_on = state
+        .project(stack)
+        .is_some_and(|own| own.body.maintenance.is_some());
     if services.is_empty() && !was_on {
         return Err(ApiError::not_found("stack", stack));
     }
 
-    let routes = services
-        .iter()
-        .flat_map(|service| &service.spec.extensions.routes);
+    let routes = services.iter().flat_map(|service| service.routes());
     let urls: BTreeSet<String> = routes.map(Route::url).collect();
     Ok(wire::MaintenanceChanged {
         was_on,

@@ -5,7 +5,7 @@ use shoal_manager::projects::{
     points::{Listed, Request, Selector},
     stacks::is_down,
 };
-use shoal_types::object::{Deployer, PointCause, RestorePhase, kind};
+use shoal_types::object::{Deployer, PointCause, RestorePhase};
 
 use super::{
     deployments::{check_stack, check_text},
@@ -124,10 +124,10 @@ pub(crate) async fn status(
 ) -> ApiResult<Json<wire::ProjectRestoreStatus>> {
     let control = storage(&backend)?;
     let state = control.state().await?;
-    let record = state.get_by_name::<kind::ProjectRestore>(&stack);
+    let record = state.restore_of(&stack);
     let record = record.ok_or_else(|| ApiError::not_found("restore", &stack))?;
 
-    let progress = &record.body.progress;
+    let progress = &record.progress;
     let phase = match progress.phase {
         RestorePhase::Staging => "staging",
         RestorePhase::Stopping => "stopping",
@@ -147,7 +147,7 @@ pub(crate) async fn status(
     Ok(Json(wire::ProjectRestoreStatus {
         id: record.id.to_string(),
         point: progress.point.clone(),
-        updated_at: record.meta.updated_at.into(),
+        updated_at: record.updated_at.into(),
         phase: phase.to_owned(),
         error: progress.error.clone().unwrap_or_default(),
         is_stopped: progress.stops_project(),

@@ -1,10 +1,7 @@
 //! Derives the routes of a service from its labels.
 
-use shoal_manager::{DryRun, State};
-use shoal_types::{
-    object::Service,
-    spec::{ServiceSpec, stack_of},
-};
+use shoal_manager::{DryRun, State, resolve_forward_auth};
+use shoal_types::{object::Service, spec::ServiceSpec};
 
 use crate::{
     convert::{self, options, traefik},
@@ -48,36 +45,6 @@ pub(super) fn apply(
             format!("the shoal.route labels have no effect: {}", error.message)
         }
     }))
-}
-
-/// Stores the full name of each authentication service. A service of the same stack takes
-/// precedence, and a name keeps its meaning after that service is removed.
-fn resolve_forward_auth(state: &State, current: Option<&Service>, spec: &mut ServiceSpec) {
-    let Some(stack) = stack_of(&spec.labels) else {
-        return;
-    };
-    let own_name = &spec.name;
-    let is_known = |name: &str| {
-        let stored = current
-            .iter()
-            .flat_map(|service| &service.spec.extensions.routes);
-        let mut stored = stored.filter_map(|route| route.proxy.forward_auth.as_ref());
-        name == own_name
-            || state.service_named(name).is_some()
-            || stored.any(|auth| auth.service == name)
-    };
-
-    let routes = spec.extensions.routes.iter_mut();
-    for auth in routes.filter_map(|route| route.proxy.forward_auth.as_mut()) {
-        let scoped = format!("{stack}_{}", auth.service);
-        // The stacks `shop` and `shop_sso` can both have a service named `shop_sso_login`.
-        let is_foreign = state
-            .service_named(&scoped)
-            .is_some_and(|other| stack_of(&other.spec.labels) != Some(stack));
-        if !is_foreign && (is_known(&scoped) || !is_known(&auth.service)) {
-            auth.service = scoped;
-        }
-    }
 }
 
 pub(super) fn reads_traefik_labels(state: &State) -> bool {

@@ -12,13 +12,17 @@ use shoal_manager::{
 use shoal_types::{
     NetworkId, TaskState,
     object::{Kind, NodeState, Service},
-    spec::{Availability, ContainerOptions, ServiceMode, ServiceSpec, VolumePolicy, Zone},
+    spec::{
+        Availability, ContainerOptions, ServiceMode, ServiceSpec, VolumePolicy, Zone, stack_of,
+    },
 };
 
 use super::{
+    holds,
     images::cluster::{is_substituted, is_token_build, pin_newest_build, set_origin},
     registry_auth::add_login,
     route_labels,
+    volume_snapshots::storage,
 };
 use crate::{
     convert,
@@ -50,7 +54,7 @@ impl convert::Resolve for Resolve<'_> {
     }
 
     fn time_zone(&self, name: &str) -> Option<Zone> {
-        super::time_zone::find(self.0, name)
+        shoal_manager::time_zone::find(self.0, name)
     }
 }
 
@@ -117,6 +121,8 @@ pub(super) fn show(
 ) -> wire::Service {
     let prefix = |id| state.network(&id).map_or(32, |n| n.subnet.prefix());
     let mut shown = convert::service(service, defaults, &prefix);
+    let project = stack_of(&service.spec.labels).and_then(|stack| state.project(stack));
+    shown.hold = project.and_then(|own| own.body.hold.as_deref().cloned());
     // A deployment keeps the running image if this label is unchanged. It must not give a token's image the file's privileges.
     let named = service.spec.labels.get(IMAGE_LABEL);
     if caller.is_admin() && named.is_some_and(|name| is_substituted(&service.spec, name)) {
@@ -166,7 +172,7 @@ pub(super) fn status_of<'a>(
         completed += u64::from(is_job && task.status.state == TaskState::Complete);
     }
     let desired = match service.spec.mode {
-        _ if service.extensions.asleep => 0,
+        _ if service.extensions.asleep || service.is_held() => 0,
         ServiceMode::Replicated { replicas } => service.replicas().unwrap_or(replicas),
         ServiceMode::Global => total,
         ServiceMode::ReplicatedJob { max_concurrent, .. } => max_concurrent,
@@ -204,6 +210,7 @@ pub(crate) async fn inspect(
 pub(crate) async fn create(
     backend: Backend,
     caller: Caller,
+    query: Query,
     headers: HeaderMap,
     Json(mut spec): Json<wire::ServiceSpec>,
 ) -> ApiResult<Response> {
@@ -211,7 +218,6 @@ pub(crate) async fn create(
     let manager = backend.manager()?;
     let state = manager.basis().await?;
     let mut warnings = convert::service_warnings(&spec);
-    super::stopped::check(&state, caller.confinement(), &spec)?;
     let mut spec = convert::service_spec(spec, registry_auth(&headers), &Resolve(&state))?;
     if spec.name.is_empty() {
         spec.name = names::random();
@@ -234,7 +240,10 @@ pub(crate) async fn create(
     caller.complete(&state, None, &mut spec);
     add_login(&state, &headers, None, &mut spec);
     super::stacks::admit(&backend, &caller, &state, &spec).await?;
-    let id = manager.create_service(spec).await?;
+    let id = match holds::of_creation(&query)? {
+        Some(hold) => Box::pin(storage(&backend)?.create_held_service(spec, &hold)).await?,
+        None => manager.create_service(spec).await?,
+    };
     let created = wire::ServiceCreated {
         id: id.to_string(),
         warnings,
@@ -314,7 +323,6 @@ pub(crate) async fn update(
             .entry(key.clone())
             .or_insert_with(|| prefix.clone());
     }
-    super::stopped::check(&state, caller.confinement(), &spec)?;
     let mut spec = convert::service_spec(spec, auth, &Resolve(&state))?;
     if spec.name.is_empty() {
         spec.name.clone_from(&service.spec.name);
@@ -347,7 +355,12 @@ pub(crate) async fn update(
         }
         caller.complete(&state, Some(&service.spec), &mut spec);
         add_login(&state, &headers, Some(&service.spec), &mut spec);
-        manager.update_service(service.id, version, spec).await?;
+        if service.extensions.held.is_some() {
+            let (control, on_hold) = (storage(&backend)?, holds::of_update(&query)?);
+            Box::pin(control.update_held_service(service.id, version, spec, on_hold)).await?;
+        } else {
+            manager.update_service(service.id, version, spec).await?;
+        }
     }
     Ok(Json(wire::ServiceUpdated { warnings }))
 }

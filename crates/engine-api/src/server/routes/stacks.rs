@@ -31,9 +31,7 @@ pub(crate) async fn list(
     caller: Caller,
 ) -> ApiResult<Json<Vec<wire::StackStatus>>> {
     let state = backend.manager()?.state().await?;
-    let visible = state
-        .list::<kind::StackRecord>()
-        .filter(|record| caller.sees(&record.labels));
+    let visible = stacks::temporary(&state).filter(|record| caller.sees(&record.labels));
     let shown = visible.filter_map(|record| {
         let expiry = record.body.expiry.as_ref();
         let is_removing = record
@@ -70,7 +68,7 @@ pub(crate) async fn plan_expiry(
 
     let state = backend.manager()?.state().await?;
     let lifetime = stacks::lifetime(&state, &name, lifetime_request(&state, &caller, nanos)?)?;
-    let record = state.get_by_name::<kind::StackRecord>(&name);
+    let record = state.project(&name);
     Ok(Json(wire::ExpiryPlan {
         lifetime: as_nanos(lifetime),
         has_expiry: record.is_some_and(|record| record.body.expiry.is_some()),
@@ -128,7 +126,7 @@ pub(crate) async fn removal(
         return Ok(Json(shown));
     }
 
-    let record = state.get_by_name::<kind::StackRecord>(&name);
+    let record = state.project(&name);
     let removal = record.and_then(|record| record.body.removal.as_ref());
     let removal = removal.ok_or_else(|| ApiError::not_found("removal", &name))?;
     shown.removed.extend(removal.removed.iter().cloned());

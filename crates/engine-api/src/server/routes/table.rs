@@ -274,6 +274,8 @@ pub(in crate::server) fn routes() -> Vec<Route> {
         DELETE "/services/{id}"               Cluster,                     Deploy(Service)   => services::remove;
         POST   "/services/{id}/update"        both(cluster::forward_spec), Deploy(Service)   => services::update;
         POST   "/services/{id}/run"           Cluster,                     Deploy(Service)   => services::run;
+        POST   "/services/{id}/hold"          Cluster,                     Deploy(Service)   => super::holds::hold;
+        DELETE "/services/{id}/hold"          Cluster,                     Deploy(Service)   => super::holds::release;
         POST   "/services/{id}/one-off"       both(one_off::forward),      Exec(Service)     => one_off::create;
         POST   "/services/{id}/registry-auth" Cluster,                     Deploy(Service)   => registry_auth::set;
         GET    "/services/{id}/image-copies"  Cluster,                     Inspect(Service)  => cluster::copies;

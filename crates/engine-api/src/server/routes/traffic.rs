@@ -5,7 +5,7 @@ use shoal_manager::{ClusterUsage, State, is_outdated};
 use shoal_types::{
     ServiceId, TaskState,
     metrics::Histogram,
-    object::{NodeState, Service, kind},
+    object::{NodeState, Service},
 };
 
 use super::{deployments::check_stack, services};
@@ -30,15 +30,15 @@ pub(crate) async fn responses(
     let mut members = services_of(&state, &stack);
     let mut shown = wire::StackResponses {
         has_old_tasks: members.iter().any(|service| has_old_tasks(&state, service)),
-        maintenance: state.get_by_name::<kind::Maintenance>(&stack).is_some(),
+        maintenance: state
+            .project(&stack)
+            .is_some_and(|own| own.body.maintenance.is_some()),
         ..wire::StackResponses::default()
     };
 
     members.retain(|service| {
         service
-            .spec
-            .extensions
-            .routes
+            .routes()
             .iter()
             .any(|route| route.redirect.is_none())
     });

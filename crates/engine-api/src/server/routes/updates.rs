@@ -197,7 +197,7 @@ pub(super) fn show_recipe(state: &State, caller: &Caller, stack: &str) -> Option
 }
 
 pub(super) fn time_zone(state: &State, name: &str) -> ApiResult<shoal_types::spec::Zone> {
-    super::time_zone::find(state, name).ok_or_else(|| {
+    shoal_manager::time_zone::find(state, name).ok_or_else(|| {
         ApiError::bad_request(format!(
             "invalid x-updates.timezone {name:.100}: use a name such as Europe/Berlin"
         ))

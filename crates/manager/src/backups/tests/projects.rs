@@ -353,32 +353,9 @@ fn a_later_project_of_the_same_name_neither_expires_nor_hides_earlier_backups() 
 #[test]
 fn the_backups_of_a_stopped_project_have_all_its_volumes() {
     let mut world = World::shop(BackupTimes::Daily);
-    for (number, hold) in [
-        (1, "{}"),
-        (2, r#"{"mounts":[{"Type":"volume","Source":"media"}]}"#),
-    ] {
-        let service = world.state.service(&service_id(number)).unwrap();
-        let (id, version, mut spec) = (
-            service.id,
-            service.meta.version,
-            Box::new(service.spec.clone()),
-        );
-        spec.mode = ServiceMode::Replicated { replicas: 0 };
-        spec.labels.insert(
-            shoal_types::object::project::STOPPED_LABEL.into(),
-            hold.into(),
-        );
-        if hold == "{}" {
-            world.apply(vec![Change::UpdateServiceSpec { id, version, spec }]);
-        } else {
-            // Only a service without a number of replicas keeps its mounts in the label.
-            spec.mode = ServiceMode::Global;
-            spec.task.container.mounts.clear();
-            world.apply(vec![
-                Change::RemoveService { id },
-                Change::CreateService { id, spec },
-            ]);
-        }
+    let held = Some(shoal_types::object::project::Held::Stopped);
+    for id in [1, 2].map(service_id) {
+        world.apply(vec![Change::SetServiceHeld { id, held }]);
     }
 
     let runs = world.runs(26 * 60, &[]);

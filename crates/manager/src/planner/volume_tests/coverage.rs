@@ -179,16 +179,7 @@ fn a_new_preview_is_excluded_but_not_the_volumes_that_it_borrows() {
         wanted: Lifetime::Limited(std::time::Duration::from_hours(1)),
         limit: None,
     };
-    world.commit(
-        renew(
-            &world.state,
-            "app",
-            Id::from_random([8; 17]),
-            request,
-            world.now,
-        )
-        .unwrap(),
-    );
+    world.commit(renew(&world.state, "app", request, world.now).unwrap());
     world.create(service(
         "app_db",
         &["app_rows", "shop_rows"],

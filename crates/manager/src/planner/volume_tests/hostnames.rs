@@ -3,7 +3,7 @@
 use shoal_types::{
     TaskId,
     format::FeatureLevel,
-    object::project::RENAME_LABEL,
+    object::project::{Hold, LeftData},
     spec::{STACK_LABEL, ServiceSpec},
 };
 
@@ -78,11 +78,13 @@ fn an_upgrade_restarts_no_task_and_keeps_its_name_even_through_a_rename() {
     let name = before.0.container().short().to_owned();
     assert_lasts(&mut world, &name);
 
-    world.update("shop_my_queue", |spec| {
-        spec.mode = ServiceMode::Replicated { replicas: 0 };
-        spec.labels
-            .insert(RENAME_LABEL.into(), r#"{"other":"store"}"#.into());
-    });
+    let (to, data) = ("store".to_owned(), LeftData::Earlier);
+    let old = world.state.service_named("shop_my_queue").unwrap().id;
+    world.commit(crate::testing::hold(
+        &world.state,
+        old,
+        &Hold::Renamed { to, data },
+    ));
     world.store(1, "store_data", Some(0));
     let id = Id::from_random([9; 17]);
     let claim = volumes::set_volume_home(&world.state, "store_data", node_id(1), id, world.now);

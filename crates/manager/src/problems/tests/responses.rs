@@ -2,7 +2,7 @@ use shoal_raft_store::Change;
 use shoal_types::{
     Id, TaskState, Unready,
     format::FeatureLevel,
-    object::{Deployment, DeploymentState, Maintenance, MaintenanceState, Sensitive},
+    object::{Deployment, DeploymentState, Sensitive},
     spec::Route,
     wire::Responses,
 };
@@ -113,12 +113,10 @@ fn maintenance_needs_no_tasks_and_ends_with_its_stack() {
     world.wait(60);
     assert_eq!(world.keys().len(), 1);
 
-    let maintenance = Maintenance::new(
-        Id::from_random([1; 17]),
-        "shop",
-        MaintenanceState::default(),
-    );
-    world.apply(Change::create_named(maintenance));
+    let start = world
+        .state
+        .edit_project("shop", |own| own.maintenance = Some(Box::default()));
+    world.apply(start.unwrap());
     world.assert_healthy();
     assert!(end_orphaned_maintenance(&world.state).is_empty());
 

@@ -8,7 +8,7 @@ use shoal_types::{
     TaskState,
     behavior::{self, Baseline, Endpoint, Probe, Status},
     database::{BASE_LABEL, Database},
-    object::{Service, Task, project::RenameMark},
+    object::{Service, Task},
     spec::{ContainerSpec, Protocol, stack_of},
 };
 
@@ -16,7 +16,7 @@ use super::writers;
 use crate::{
     projects::{
         deployments::{self, facts},
-        held,
+        holds,
     },
     routing::is_running,
 };
@@ -79,7 +79,7 @@ pub(super) fn all<'a>(state: &'a State, stack: &str, request: &Request) -> Vec<S
     let mut subjects = Vec::new();
     for service in state.services_in_stack(stack) {
         let (spec, (source, name)) = (&service.spec, original(service));
-        let is_resting = service.replicas() == Some(0) || held::is_held(spec);
+        let is_resting = service.replicas() == Some(0) || service.is_held();
         let is_known = spec.extensions.compose
             || facts::of(state, stack).is_some_and(|all| all.services.contains_key(&name));
         if is_resting || !is_known || spec.mode.is_job() || spec.is_one_off() {
@@ -255,7 +255,7 @@ fn baseline(
             own
         })
         .find(|own| !own.behavior.pages.is_empty())
-        .or_else(|| before_rename(state, stack, name));
+        .or_else(|| before_rename(state, stack, name, service));
 
     for writer in writers::predecessors(state, stack, service) {
         inherited
@@ -268,9 +268,12 @@ fn baseline(
 }
 
 /// Returns the ports and pages that the service `name` had under the former name of its project.
-fn before_rename(state: &State, stack: &str, name: &str) -> Option<Baseline> {
-    let mut baseline = state.services().find_map(|old| {
-        RenameMark::of(&old.spec.labels).filter(|mark| mark.other == stack && !mark.finished)?;
+fn before_rename(state: &State, stack: &str, name: &str, service: &Service) -> Option<Baseline> {
+    // A rename creates the new services before it holds the old ones. A younger service belongs to
+    // another project that has taken the name.
+    let former = holds::predecessors(state, stack);
+    let mut former = former.filter(|old| service.meta.created_at <= old.meta.updated_at);
+    let mut baseline = former.find_map(|old| {
         let former = stack_of(&old.spec.labels)?;
         let is_same = old.spec.name.strip_prefix(former)? == name.strip_prefix(stack)?;
         facts::of(state, former)?

@@ -7,7 +7,7 @@ use shoal_types::{
     TaskId, TaskState, Timestamp,
     behavior::{Baseline, Behavior, Facts, LABEL, Loss, LossKind, unmounted_prefix},
     database::Database,
-    object::{Task, project::RenameMark},
+    object::Task,
 };
 
 use super::{
@@ -151,7 +151,7 @@ impl Project<'_> {
                 && self
                     .state
                     .service_named(name)
-                    .is_some_and(|own| RenameMark::of(&own.spec.labels).is_none());
+                    .is_some_and(|own| own.is_published());
 
             let mounts = baseline.behavior.mounts.iter_mut();
             for (target, usage) in mounts.filter(|(_, own)| own.original.is_some()) {

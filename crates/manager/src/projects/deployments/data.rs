@@ -1,16 +1,14 @@
 //! Remembers the data that deployments have detached, or carried over to another name.
 //!
-//! The entries of a stack are in one config without the stack's label. Like the volumes that they
-//! describe, they therefore outlive `stack rm`, and no deploy token can edit them.
+//! Like the volumes that they describe, the entries outlast `stack rm`.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::collections::BTreeSet;
 
-use serde::{Deserialize, Serialize};
 use shoal_raft_store::{Change, State};
 use shoal_types::{
     Timestamp,
     anonymous::prefix_in,
-    object::{Config, ConfigId, File, Kind, NodeState, Secret, kind},
+    object::{NodeState, Secret, kind, project::DataEntry},
     spec::{Mount, MountKind, ServiceSpec, stack_of},
 };
 
@@ -20,71 +18,50 @@ use crate::{
     volumes::{anonymous, sets},
 };
 
-/// The start of the config's name, which the stack's name follows.
-const PREFIX: &str = "shoal.data.";
 /// The most entries of one stack.
 pub const MAX_ENTRIES: usize = 200;
 
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct Entry {
-    /// The name of a volume, or a path of the host.
-    pub source: String,
-    pub subpath: String,
-    /// The service that last used the data, where it mounted it, and its image.
-    pub service: String,
-    pub target: String,
-    pub image: String,
-    /// The mounts, as `SERVICE:TARGET:SUBPATH`, that stayed and so do not count as a new use.
-    pub remaining: Vec<String>,
-    /// The volume name in the Compose file that stands for this data. Empty for detached data.
-    pub alias: String,
-    pub is_accepted: bool,
+fn replaces(entry: &DataEntry, other: &DataEntry) -> bool {
+    entry.alias == other.alias
+        && (!entry.alias.is_empty()
+            || (entry.source == other.source && entry.subpath == other.subpath))
 }
 
-impl Entry {
-    fn replaces(&self, other: &Self) -> bool {
-        self.alias == other.alias
-            && (!self.alias.is_empty()
-                || (self.source == other.source && self.subpath == other.subpath))
-    }
+fn exists(state: &State, entry: &DataEntry) -> bool {
+    entry.source.starts_with('/') || copies(state, &entry.source).next().is_some()
+}
 
-    fn exists(&self, state: &State) -> bool {
-        self.source.starts_with('/') || copies(state, &self.source).next().is_some()
-    }
+/// Returns whether the data exists, and no service has mounted it again.
+fn is_detached(state: &State, entry: &DataEntry) -> bool {
+    let is_used = state.services().any(|service| {
+        let mounts = &service.spec.task.container.mounts;
+        let target = |mount: &Mount| {
+            mount
+                .target
+                .to_string_lossy()
+                .trim_end_matches('/')
+                .to_owned()
+        };
+        let is_new = |target: &str, subpath: &str| {
+            !entry
+                .remaining
+                .contains(&format!("{}:{target}:{subpath}", service.spec.name))
+        };
 
-    /// Returns whether the data exists, and no service has mounted it again.
-    pub fn is_detached(&self, state: &State) -> bool {
-        let is_used = state.services().any(|service| {
-            let mounts = &service.spec.task.container.mounts;
-            let target = |mount: &Mount| {
-                mount
-                    .target
-                    .to_string_lossy()
-                    .trim_end_matches('/')
-                    .to_owned()
-            };
-            let is_new = |target: &str, subpath: &str| {
-                !self
-                    .remaining
-                    .contains(&format!("{}:{target}:{subpath}", service.spec.name))
-            };
-
-            // A shipped path needs its mount, whereas an image may declare an anonymous volume.
-            let there = mounts.iter().find(|mount| target(mount) == self.target);
-            let is_anonymous = there.map_or_else(
-                || !self.subpath.starts_with("shipped/"),
-                |mount| source(mount) == Some("") && !mount.read_only,
-            );
-            (is_anonymous
-                && self.source.starts_with(&service.anonymous_prefix())
-                && is_new(&self.target, &self.subpath))
-                || mounts.iter().any(|mount| {
-                    source(mount) == Some(&self.source) && is_new(&target(mount), subpath(mount))
-                })
-        });
-        self.alias.is_empty() && !is_used && self.exists(state)
-    }
+        // A shipped path needs its mount, whereas an image may declare an anonymous volume.
+        let there = mounts.iter().find(|mount| target(mount) == entry.target);
+        let is_anonymous = there.map_or_else(
+            || !entry.subpath.starts_with("shipped/"),
+            |mount| source(mount) == Some("") && !mount.read_only,
+        );
+        (is_anonymous
+            && entry.source.starts_with(&service.anonymous_prefix())
+            && is_new(&entry.target, &entry.subpath))
+            || mounts.iter().any(|mount| {
+                source(mount) == Some(&entry.source) && is_new(&target(mount), subpath(mount))
+            })
+    });
+    entry.alias.is_empty() && !is_used && exists(state, entry)
 }
 
 fn source(mount: &Mount) -> Option<&str> {
@@ -112,26 +89,12 @@ fn copies<'a>(state: &'a State, name: &'a str) -> impl Iterator<Item = bool> {
         })
 }
 
-/// Returns the stack that `config` has the entries of.
-pub(crate) fn owner(config: &Config) -> Option<&str> {
-    config
-        .name
-        .strip_prefix(PREFIX)
-        .filter(|_| stack_of(&config.labels).is_none())
-}
-
-pub(crate) fn config<'a>(state: &'a State, stack: &str) -> Option<&'a Arc<Config>> {
-    let config = state.get_by_name::<kind::Config>(&format!("{PREFIX}{stack}"));
-    config.filter(|config| owner(config) == Some(stack))
-}
-
 /// Returns the entries of `stack` that still apply. An alias also outlasts the loss of its volume,
 /// because a backup restores that volume under its own name.
-pub fn entries(state: &State, stack: &str) -> Vec<Entry> {
-    let stored =
-        config(state, stack).and_then(|config| serde_json::from_slice(&config.body.data).ok());
-    let mut entries: Vec<Entry> = stored.unwrap_or_default();
-    entries.retain(|entry| !entry.alias.is_empty() || entry.is_detached(state));
+pub fn entries(state: &State, stack: &str) -> Vec<DataEntry> {
+    let stored = state.project(stack).map(|own| own.body.data.clone());
+    let mut entries = stored.unwrap_or_default();
+    entries.retain(|entry| !entry.alias.is_empty() || is_detached(state, entry));
     entries
 }
 
@@ -168,25 +131,14 @@ pub(crate) fn check_aliases(state: &State, spec: &ServiceSpec) -> Result<(), Con
     Ok(())
 }
 
-/// Returns the changes that store `added`, and drop the entries that no longer apply.
-pub(crate) fn update(state: &State, stack: &str, added: &[Entry], id: ConfigId) -> Vec<Change> {
+/// Returns the change that stores `added`, and drops the entries that no longer apply.
+pub(crate) fn update(state: &State, stack: &str, added: &[DataEntry]) -> Option<Change> {
     let mut all = entries(state, stack);
-    all.retain(|old| !added.iter().any(|new| new.replaces(old)));
+    all.retain(|old| !added.iter().any(|new| replaces(new, old)));
     all.extend_from_slice(added);
     all.sort_by_key(|entry| (!entry.alias.is_empty(), !entry.is_accepted));
     all.drain(..all.len().saturating_sub(MAX_ENTRIES));
-
-    let body = File::new(serde_json::json!(all).to_string().as_str());
-    let old = config(state, stack);
-    if old.is_some_and(|old| old.body == body) {
-        return Vec::new();
-    }
-
-    // An update would change only the config's labels.
-    let removal = old.map(|old| Change::remove_named(Kind::Config, old.id.erase()));
-    let creation = (!all.is_empty())
-        .then(|| Change::create_named(Config::new(id, format!("{PREFIX}{stack}"), body)));
-    removal.into_iter().chain(creation).collect()
+    state.edit_project(stack, |own| own.data = all)
 }
 
 /// Returns the existing volumes among `recorded` and those that the stack uses or has detached, each

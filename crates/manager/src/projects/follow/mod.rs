@@ -26,5 +26,6 @@ pub use self::{
     attempt::{is_success, next, results, short_id},
     manual::Consent,
 };
+pub use super::following::all;
 pub(crate) use super::following::own_lease;
 pub use super::following::{is_followed, may_decide, of, pause_of};

@@ -8,9 +8,7 @@ use shoal_raft_store::{Change, State};
 use shoal_types::{
     Timestamp,
     git::{GitError, Refs},
-    object::{
-        Attempt, Follow, FollowedGit, Following, ForkPurpose, Grant, Kind, Pause, Revision, kind,
-    },
+    object::{Attempt, FollowedGit, Following, ForkPurpose, Grant, Pause, Revision},
     unattended::{Job, Outcome, Report, caller_name},
 };
 
@@ -115,12 +113,9 @@ impl Planner {
         });
 
         // The project that has waited longest goes first.
-        let mut records: Vec<&Follow> = state.list::<kind::Follow>().map(AsRef::as_ref).collect();
-        records.sort_by_cached_key(|&record| {
-            (
-                self.projects.get(&record.name).map(|own| own.ended_at),
-                &record.name,
-            )
+        let mut records: Vec<_> = following::all(state).collect();
+        records.sort_by_cached_key(|&(stack, _)| {
+            (self.projects.get(stack).map(|own| own.ended_at), stack)
         });
 
         self.ahead_since =
@@ -131,12 +126,12 @@ impl Planner {
                 actions.extend(
                     records
                         .iter()
-                        .filter_map(|record| self.step(state, record, now)),
+                        .filter_map(|(stack, following)| self.step(state, stack, following, now)),
                 );
             }
             Some(since) if now.steady.since(since) >= stacks::AHEAD_LIMIT => {
-                actions.extend(records.iter().map(|record| {
-                    Action::Commit(edit(state, &record.name, |own| {
+                actions.extend(records.iter().map(|(stack, _)| {
+                    Action::Commit(edit(state, stack, |own| {
                         (own.epoch, own.attempt) = (None, None);
                     }))
                 }));
@@ -147,11 +142,17 @@ impl Planner {
         actions
     }
 
-    fn polls(&mut self, state: &State, records: &[&Follow], now: Now, actions: &mut Vec<Action>) {
-        let active: Vec<(&Follow, &FollowedGit)> = records
+    fn polls(
+        &mut self,
+        state: &State,
+        records: &[(&str, &Following)],
+        now: Now,
+        actions: &mut Vec<Action>,
+    ) {
+        let active: Vec<(_, &FollowedGit)> = records
             .iter()
-            .filter(|record| pause_of(state, &record.body.following).is_none())
-            .filter_map(|record| Some((*record, record.body.following.git.as_ref()?)))
+            .filter(|(_, following)| pause_of(state, following).is_none())
+            .filter_map(|record| Some((*record, record.1.git.as_ref()?)))
             .collect();
 
         let mut used = vec![false; self.remotes.len()];
@@ -192,7 +193,7 @@ impl Planner {
                 .iter()
                 .filter(|(_, git)| is_same_remote(git, &remote.git));
             let heads =
-                users.map(|(record, _)| (record.name.clone(), record.body.following.head.clone()));
+                users.map(|((stack, following), _)| ((*stack).to_owned(), following.head.clone()));
             actions.push(Action::Poll(Box::new(Poll {
                 git: remote.git.clone(),
                 heads: heads.collect(),
@@ -222,12 +223,19 @@ impl Planner {
         })
     }
 
-    fn step(&mut self, state: &State, record: &Follow, now: Now) -> Option<Action> {
-        let (stack, following) = (record.name.as_str(), &record.body.following);
+    fn step(
+        &mut self,
+        state: &State,
+        stack: &str,
+        following: &Following,
+        now: Now,
+    ) -> Option<Action> {
         let is_removed = following.pause == Some(Pause::Removal)
             && state.services_in_stack(stack).next().is_none();
         if is_removed || state.fork_of(stack).is_some() {
-            return Some(Action::Commit(forget(record)));
+            return Some(Action::Commit(Vec::from_iter(
+                state.edit_project(stack, |own| own.source = None),
+            )));
         }
         if self
             .projects
@@ -315,14 +323,6 @@ fn next_run(state: &State, stack: &str, following: &Following, now: Timestamp) -
         git: git.filter(|_| matches!(attempt.revision, Revision::Commit(_))),
         attempt,
     })
-}
-
-/// Removes `record`. The update rejects the command if the record has changed since it was read.
-fn forget(record: &Follow) -> Vec<Change> {
-    vec![
-        Change::update_named(record.meta.version, record.clone().into()),
-        Change::remove_named(Kind::Follow, record.id.erase()),
-    ]
 }
 
 /// Returns the time until the next try, after `errors` consecutive ones have failed.

@@ -4,7 +4,7 @@ use shoal_raft_store::State;
 use shoal_types::{
     Timestamp,
     git::{DeployKey, Transport},
-    object::{FollowedGit, Following, kind},
+    object::{FollowedGit, Following},
     unattended::{Job, Report},
 };
 
@@ -17,7 +17,7 @@ use super::{
 use crate::{
     Control, ControlError, FollowIo,
     backups::commit,
-    projects::following::{check_may_update, edit, is_followed, of},
+    projects::following::{all, check_may_update, edit, is_followed, of},
 };
 
 const MAX_RECORDS: usize = 500;
@@ -89,7 +89,7 @@ impl Control {
     ) -> Result<String, ControlError> {
         let state = self.state().await?;
         check_may_update(&state, stack)?;
-        if of(&state, stack).is_none() && state.list::<kind::Follow>().count() >= MAX_RECORDS {
+        if of(&state, stack).is_none() && all(&state).count() >= MAX_RECORDS {
             return Err(ControlError::precondition(format!(
                 "{MAX_RECORDS} projects get automatic updates, which is the limit: unfollow some"
             )));
@@ -228,14 +228,14 @@ impl Control {
 /// Keeps the project's credentials for the same repository. Projects in one repository also share
 /// a generated key, so that one poll serves them all.
 fn inherit(state: &State, stack: &str, git: &mut FollowedGit) {
-    let own = state.get_by_name::<kind::Follow>(stack);
-    for record in own.into_iter().chain(state.list::<kind::Follow>()) {
-        let other = record.body.following.git.as_ref();
+    let own = of(state, stack).map(|own| (stack, own));
+    for (name, following) in own.into_iter().chain(all(state)) {
+        let other = following.git.as_ref();
         let Some(other) = other.filter(|other| other.source.url == git.source.url) else {
             continue;
         };
 
-        let (is_own, known) = (record.name == stack, other.credentials.clone());
+        let (is_own, known) = (name == stack, other.credentials.clone());
         let new = &mut git.credentials;
         new.key = new
             .key

@@ -12,7 +12,7 @@ use shoal_transport::clock;
 use shoal_types::{
     Timestamp,
     git::{GitError, Refs},
-    object::{FollowedGit, Grant, kind},
+    object::{FollowedGit, Grant},
     unattended::{Job, Outcome, Report},
 };
 use tokio::{task::JoinSet, time::sleep};
@@ -100,7 +100,7 @@ pub(crate) async fn run(store: &Store, hub: &Hub) {
         }
         deployments.retain(|_, job| !job.is_finished());
 
-        let has_records = store.state().list::<kind::Follow>().next().is_some();
+        let has_records = super::all(&store.state()).next().is_some();
         tokio::select! {
             Some(event) = jobs.join_next() => if let Ok(event) = event {
                 record(store, hub, &mut planner, event).await;

@@ -461,6 +461,7 @@ fn an_inconclusive_rehearsal_is_repeated_only_if_a_node_has_gone_or_returned() {
         world.seconds += i64::from(is_disturbed);
         let mut node = Box::new(testing::node(1));
         node.status.since = world.now().wall;
+        node.description.extensions.feature_level = shoal_types::format::FeatureLevel::CURRENT;
         world.apply(vec![Change::CreateNode(node)]);
         world.end_run(0, Some(Outcome::Inconclusive));
 
@@ -512,12 +513,12 @@ fn a_stopped_project_gets_its_update_after_the_start() {
         ServiceMode::Replicated { replicas: 0 },
     ));
     spec.labels.insert(STACK_LABEL.into(), "shop".into());
-    let mut stopped = spec.clone();
-    stopped.labels.insert(
-        shoal_types::object::project::STOPPED_LABEL.into(),
-        "{}".into(),
-    );
-    world.apply(vec![Change::CreateService { id, spec: stopped }]);
+    world.apply(vec![Change::CreateService { id, spec }]);
+    world.apply(testing::hold(
+        &world.state,
+        id,
+        &shoal_types::object::project::Hold::Stopped,
+    ));
     world.end_run(0, Some(Outcome::Failed));
     world.settle();
     assert_eq!(
@@ -525,8 +526,7 @@ fn a_stopped_project_gets_its_update_after_the_start() {
         (None, Vec::new())
     );
 
-    let version = world.state.service(&id).unwrap().meta.version;
-    world.apply(vec![Change::UpdateServiceSpec { id, version, spec }]);
+    world.apply(vec![Change::SetServiceHeld { id, held: None }]);
     world.settle();
     assert_eq!(world.live, world.files);
 }

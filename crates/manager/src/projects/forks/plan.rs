@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use rand::{Rng, RngExt as _};
 use shoal_raft_store::{Change, State};
 use shoal_types::{
-    Id, NodeId, Timestamp,
+    NodeId, Timestamp,
     object::{
         Fork, ForkPhase, ForkPurpose, ForkedVolume, Kind, Service, kind,
         project::{Action, Activity},
@@ -30,7 +30,6 @@ use crate::{
 const MAX_FORKS: usize = 20;
 
 pub(crate) struct Plan {
-    pub(super) id: Id<kind::StackRecord>,
     pub(super) request: Request,
     pub(super) fork: Fork,
     pub(super) parts: Vec<Part>,
@@ -48,6 +47,7 @@ pub(crate) fn plan(
     check_source(state, &request.source, now)?;
     check_setup(state, &request, now)?;
     let fork = Fork {
+        id: rng.random(),
         source: request.source.clone(),
         purpose: request.purpose,
         creator: request.creator.clone(),
@@ -56,12 +56,10 @@ pub(crate) fn plan(
         setup: request.setup.clone(),
         ..Fork::default()
     };
-    let (id, parts) = (Id::from_random(rng.random()), Vec::new());
     let mut plan = Plan {
-        id,
         request,
         fork,
-        parts,
+        parts: Vec::new(),
         spare: BTreeMap::new(),
     };
 
@@ -96,8 +94,9 @@ impl Plan {
     /// not have counted.
     pub(super) fn check_space(&self, basis: &State, state: &State) -> Result<(), ControlError> {
         let is_uncounted = |name: &str| {
-            let record = state.get_by_name::<kind::StackRecord>(name);
-            record.is_some_and(|own| own.body.removal.is_none())
+            state
+                .project(name)
+                .is_some_and(|own| own.body.removal.is_none())
                 && basis
                     .fork_of(name)
                     .is_none_or(|old| old.phase == ForkPhase::Copying)
@@ -196,12 +195,17 @@ impl Plan {
         changes.extend(stacks::record_fork(
             state,
             &request.name,
-            self.id,
             &self.fork,
             lifetime,
             now,
         )?);
         Ok(changes)
+    }
+
+    /// Returns whether the fork exists, and is not a later one of the same name.
+    pub(super) fn is_stored(&self, state: &State) -> bool {
+        let stored = state.fork_of(&self.request.name);
+        stored.is_some_and(|own| own.id == self.fork.id)
     }
 
     /// Returns the command that gives the copied data the objects that the source had in `basis`.
@@ -213,9 +217,9 @@ impl Plan {
         rng: &mut impl Rng,
     ) -> Result<Vec<Change>, ControlError> {
         let Request { name, source, .. } = &self.request;
-        state
-            .get(self.id)
-            .ok_or_else(|| ControlError::not_found(Kind::StackRecord, name))?;
+        if !self.is_stored(state) {
+            return Err(ControlError::not_found(Kind::Project, name));
+        }
 
         if state.services_in_stack(name).next().is_some() {
             return Err(ControlError::precondition(format!(
@@ -341,7 +345,7 @@ fn check_name(state: &State, request: &Request, now: Timestamp) -> Result<(), Co
         "services or networks have"
     } else if volumes.any(|own| own.starts_with(&prefix)) {
         "volumes have"
-    } else if state.get_by_name::<kind::Follow>(name).is_some() {
+    } else if crate::projects::following::of(state, name).is_some() {
         "a followed project has"
     } else if has_files {
         "variables, secrets or configs have"
@@ -360,16 +364,7 @@ fn make_room(state: &State, request: &Request) -> Result<Vec<Change>, ControlErr
             fork.source == request.source
                 && (fork.purpose == ForkPurpose::Rehearsal) == is_rehearsal
         })
-        .filter_map(|(name, _)| {
-            Some((
-                name,
-                state
-                    .get_by_name::<kind::StackRecord>(name)?
-                    .body
-                    .expiry
-                    .as_ref()?,
-            ))
-        });
+        .filter_map(|(name, _)| Some((name, state.project(name)?.body.expiry.as_ref()?)));
 
     if is_rehearsal && let Some((name, expiry)) = rivals.next() {
         if expiry.lifetime.saturating_sub(expiry.remaining) < Fork::ABANDONED {

@@ -5,10 +5,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use parking_lot::Mutex;
 use shoal_raft_store::{Change, State};
 use shoal_transport::clock;
-use shoal_types::{
-    Id,
-    object::{Fork, Kind, kind},
-};
+use shoal_types::object::{Fork, Kind};
 use tokio::{sync::oneshot, task::JoinHandle};
 use tracing::{debug, warn};
 
@@ -24,26 +21,26 @@ use crate::{
     projects::{points::copies, stacks},
 };
 
-type RecordId = Id<kind::StackRecord>;
 type Decision = Result<Vec<Change>, ControlError>;
 
 /// The forks that this manager is creating. The leader removes any other unfinished fork.
 #[derive(Default)]
 pub(crate) struct Jobs {
-    running: Mutex<BTreeMap<RecordId, JoinHandle<()>>>,
+    /// By [`Fork::id`].
+    running: Mutex<BTreeMap<u64, JoinHandle<()>>>,
     /// Concurrent requests would each pass the limits.
     admission: tokio::sync::Mutex<()>,
 }
 
 impl Jobs {
-    pub(crate) fn is_running(&self, id: RecordId) -> bool {
+    pub(crate) fn is_running(&self, id: u64) -> bool {
         self.running
             .lock()
             .get(&id)
             .is_some_and(|job| !job.is_finished())
     }
 
-    fn spawn(&self, id: RecordId, job: impl Future<Output = ()> + Send + 'static) {
+    fn spawn(&self, id: u64, job: impl Future<Output = ()> + Send + 'static) {
         let mut running = self.running.lock();
         running.retain(|_, job| !job.is_finished());
         running.insert(id, tokio::spawn(job));
@@ -75,7 +72,7 @@ impl Control {
             let (started, result) = oneshot::channel();
             self.hub
                 .forks
-                .spawn(plan.id, self.clone().run_fork(plan, state, started));
+                .spawn(fork.id, self.clone().run_fork(plan, state, started));
             result.await.map_err(|_stopped| Unavailable::Contention)??;
         }
         Ok(fork)
@@ -86,7 +83,7 @@ impl Control {
         let decide = |state: &State| -> Decision {
             let fork = state
                 .fork_of(name)
-                .ok_or_else(|| ControlError::not_found(Kind::StackRecord, name))?;
+                .ok_or_else(|| ControlError::not_found(Kind::Project, name))?;
             stacks::renew_fork(state, name, fork, clock::now())
         };
         self.state().await?;
@@ -115,9 +112,9 @@ impl Control {
             let (stack, error) = (plan.request.name.as_str(), error_chain(&error));
             warn!(stack, error, "failed to create a fork");
             let abort = |state: &State| -> Decision {
-                let own = state
-                    .get(plan.id)
-                    .map(|_| stacks::abort_fork(state, stack, error.clone()));
+                let own = plan
+                    .is_stored(state)
+                    .then(|| stacks::abort_fork(state, stack, error.clone()));
                 Ok(own.unwrap_or_default())
             };
             if let Err(error) = commit(&self.store, &abort).await {

@@ -6,8 +6,8 @@ use shoal_types::{
     Id, TaskState, Timestamp, Version,
     format::FeatureLevel,
     object::{
-        Cluster, Deployer, File, FollowState, Fork, ForkPurpose, Named, NamedKind, NodeState,
-        PurgeReport, PurgeRequest, PurgeVerdict, StackRecord, Task, VolumeCopy, kind,
+        Cluster, Deployer, File, Fork, ForkPurpose, Named, NamedKind, NodeState, Project,
+        PurgeReport, PurgeRequest, PurgeVerdict, Task, VolumeCopy, kind,
     },
     spec::{Availability, Bind, Mount, MountKind, Route, STACK_LABEL, ServiceMode, ServiceSpec},
 };
@@ -157,8 +157,8 @@ impl World {
         self.start(request).err().unwrap().to_string()
     }
 
-    fn record(&self) -> &StackRecord {
-        self.state.get_by_name::<kind::StackRecord>("copy").unwrap()
+    fn record(&self) -> &Project {
+        self.state.project("copy").unwrap()
     }
 
     fn abort(&mut self) {
@@ -294,7 +294,6 @@ fn a_name_stays_a_fork_until_its_data_is_gone() {
         stacks::renew(
             &world.state,
             "copy",
-            world.record().id,
             LifetimeRequest {
                 wanted,
                 limit: None,
@@ -466,7 +465,10 @@ fn a_failed_copy_leaves_the_secrets_of_a_preview() {
 #[test]
 fn a_followed_project_keeps_its_name_before_it_has_services() {
     let mut world = World::new();
-    world.store::<kind::Follow>(FollowState::default());
+    let follow = world
+        .state
+        .edit_project("copy", |own| own.source = Some(Box::default()));
+    world.apply(Vec::from_iter(follow));
 
     assert!(world.refusal(debugging("copy")).contains("followed"));
 }

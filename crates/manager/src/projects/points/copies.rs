@@ -10,7 +10,7 @@ use shoal_raft_store::{Change, State, Store};
 use shoal_transport::session;
 use shoal_types::{
     NodeId, Timestamp, anonymous,
-    object::{Point, kind},
+    object::Point,
     spec::STACK_LABEL,
     wire::{
         Open,
@@ -195,8 +195,8 @@ pub(crate) async fn copy(
     let mut states = store.watch();
     let is_removed = |state: &Arc<State>| {
         state
-            .get_by_name::<kind::StackRecord>(fork)
-            .is_none_or(|record| record.body.removal.is_some())
+            .project(fork)
+            .is_none_or(|own| own.body.origin.is_none() || own.body.removal.is_some())
     };
     tokio::select! {
         biased;

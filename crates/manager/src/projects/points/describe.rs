@@ -23,8 +23,8 @@ pub(super) fn lines(state: &State, stack: &str, started: &Started) -> Vec<String
     lines.extend(services(state, forecast, stack));
     lines.extend(files::<kind::Secret>(state, forecast, stack));
     lines.extend(files::<kind::Config>(state, forecast, stack));
-    let specs = forecast.services_in_stack(stack).map(|own| &own.spec);
-    lines.extend(stopped::warnings(stack, specs));
+    let services = forecast.services_in_stack(stack).map(AsRef::as_ref);
+    lines.extend(stopped::warnings(stack, services));
 
     if state.services_in_stack(stack).next().is_some() {
         lines.push("All services stop while the prepared data is put in place".to_owned());

@@ -9,16 +9,18 @@ use shoal_types::{
     image::repository_of,
     object::{
         File, HistoryEntry, HistoryResult, Named, NamedKind, Network, RunOutcome, SavedProject,
-        Service, Task, Volume,
+        Service, Task, Volume, project::DataEntry,
     },
     spec::stack_of,
 };
 
-use super::stopped::is_hold;
 use crate::{
     control::{ControlError, network::new_network, validate},
     draft::Draft,
-    projects::deployments::{self, data},
+    projects::{
+        deployments::{self, data},
+        migrate,
+    },
     recovery::{finished_task, finished_tasks},
 };
 
@@ -126,6 +128,8 @@ pub(crate) fn install(
     rng: &mut impl Rng,
 ) -> Result<(), ControlError> {
     let before = draft.state.clone();
+    // An earlier release may have started the restore.
+    let project = &migrate::saved_project(&before, project);
     for service in before.services_in_stack(stack) {
         draft.push(Change::RemoveService { id: service.id })?;
         for task in before
@@ -157,8 +161,8 @@ pub(crate) fn install(
         draft.push(Change::CreateTask(Box::new(Task { id, ..task })))?;
     }
 
-    let entries: Vec<data::Entry> = serde_json::from_str(&project.data_entries).unwrap_or_default();
-    let mut changes = data::update(&draft.state, stack, &entries, Id::from_random(rng.random()));
+    let entries: Vec<DataEntry> = serde_json::from_str(&project.data_entries).unwrap_or_default();
+    let mut changes = Vec::from_iter(data::update(&draft.state, stack, &entries));
     if let Some(mut record) = project.deployment.clone() {
         record.services.0 = with_networks(&record.services.0, &networks);
         changes.extend(deployments::record_restore(
@@ -283,16 +287,13 @@ fn revived(before: &State, saved: &Service, networks: &Networks, draft: &Draft) 
 
     // The node that the saved constraints select may have been retired.
     let texts = &mut spec.task.placement.constraints;
-    let (holds, chosen): (Vec<_>, Vec<_>) = texts.iter().cloned().partition(|own| is_hold(own));
-    let constraints = shoal_types::spec::Constraint::parse_all(&chosen).unwrap_or_default();
+    let constraints = shoal_types::spec::Constraint::parse_all(texts).unwrap_or_default();
     if let Some(current) = current
         && !before
             .nodes()
             .any(|node| constraints.iter().all(|own| own.matches(node)))
     {
         texts.clone_from(&current.spec.task.placement.constraints);
-        texts.retain(|own| !is_hold(own));
-        texts.extend(holds);
     }
 
     // The saved credentials may have expired.
@@ -327,11 +328,7 @@ mod tests {
         ));
         draft.push(Change::CreateService { id, spec }).unwrap();
 
-        for (constraint, kept) in [
-            ("node.hostname==node-1", 1),
-            ("node.hostname==retired", 0),
-            (shoal_types::object::project::STOPPED_NO_NODE, 1),
-        ] {
+        for (constraint, kept) in [("node.hostname==node-1", 1), ("node.hostname==retired", 0)] {
             let mut saved = Service::clone(draft.state.service(&id).unwrap());
             saved.spec.task.placement.constraints = vec![constraint.to_owned()];
 

@@ -6,7 +6,7 @@ use futures_util::future::join_all;
 use shoal_raft_store::{Change, ProposeError, Rejection, State};
 use shoal_transport::clock;
 use shoal_types::{
-    Id, NodeId,
+    Id, NodeId, ObjectId,
     object::{
         Deployer, Point, PointCause, PointSource, PointState, SavedProject, Service, kind,
         project::Action,
@@ -25,7 +25,7 @@ use super::{
 use crate::{
     backups::{self, commit},
     control::{Control, ControlError, Unavailable},
-    projects::{activity, deployments},
+    projects::{activity, deployments, migrate},
     propose,
     transfer::operations::call,
     volumes::CANCELLED,
@@ -52,7 +52,7 @@ pub struct Request {
 
 pub struct Plan {
     /// Identifies the restore in its status. `None` if it has not started.
-    pub restore: Option<Id<kind::ProjectRestore>>,
+    pub restore: Option<ObjectId>,
     pub point: Listed,
     pub lines: Vec<String>,
     /// The services that the project has afterwards.
@@ -190,9 +190,9 @@ impl Control {
 
         listed.deployment = loaded.project.deployment.as_ref().map(|own| own.number);
 
-        let current = state.get_by_name::<kind::ProjectRestore>(stack);
-        let running = current
-            .filter(|own| own.body.progress.is_active() && own.body.progress.point == listed.id);
+        let running = state
+            .restore_of(stack)
+            .filter(|own| own.progress.is_active() && own.progress.point == listed.id);
         let mut plan = Plan {
             restore: running.map(|record| record.id),
             point: listed,
@@ -249,10 +249,7 @@ impl Control {
         Ok(())
     }
 
-    async fn commit_start(
-        &self,
-        start: &Start<'_>,
-    ) -> Result<Id<kind::ProjectRestore>, ControlError> {
+    async fn commit_start(&self, start: &Start<'_>) -> Result<ObjectId, ControlError> {
         for _ in 0..START_ATTEMPTS {
             let started =
                 restore::start(&self.store.state(), start, clock::now(), &mut rand::rng())?;
@@ -270,9 +267,10 @@ impl Control {
     /// Ends the restore of `stack`, unless the nodes are already replacing its volumes.
     pub async fn cancel_project_restore(&self, stack: &str) -> Result<(), ControlError> {
         let decide = |state: &State| -> Result<Vec<Change>, ControlError> {
-            let record = state.get_by_name::<kind::ProjectRestore>(stack);
-            let changes = record
-                .map(|record| restore::abort(state, record, CANCELLED.to_owned(), clock::now()));
+            let record = state.restore_of(stack);
+            let changes = record.map(|record| {
+                restore::abort(state, stack, record, CANCELLED.to_owned(), clock::now())
+            });
             changes
                 .filter(|changes| !changes.is_empty())
                 .ok_or_else(|| {
@@ -349,7 +347,7 @@ impl Control {
                 .await?;
             return Ok(Loaded {
                 point,
-                project: record.body.project.clone(),
+                project: migrate::saved_project(state, &record.body.project),
                 backup: None,
             });
         }
@@ -364,6 +362,7 @@ impl Control {
         let (point, saved) = read.map_err(|error| unreadable(listed, &error))?;
 
         let mut project = project::save(&saved, stack, point.volumes.keys());
+        stopped::after_hold(state, &saved, stack, &mut project)?;
         for service in &mut project.services {
             if let Some(origin) = &mut service.spec.task.extensions.image_origin {
                 *origin = node;

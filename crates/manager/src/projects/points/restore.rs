@@ -13,13 +13,14 @@ use std::collections::BTreeMap;
 use rand::{Rng, RngExt as _};
 use shoal_raft_store::{Change, State};
 use shoal_types::{
-    HistoryCause, Id, Timestamp, anonymous, host_path,
+    HistoryCause, Id, ObjectId, Timestamp, anonymous, host_path,
     object::{
         Deployer, HistoryEntry, HistoryResult, Kind, OperationPhase, OperationSource, Point,
-        PointCause, PointSource, PointState, ProjectRestore, RestorePhase, RestoreProgress,
-        RestoreState, RestoredVolume, SavedProject, Volume, VolumeState, kind, project::Action,
+        PointCause, PointSource, PointState, RestorePhase, RestoreProgress, RestoredVolume,
+        SavedProject, Volume, VolumeState,
+        project::{Action, Restore},
     },
-    spec::{STACK_LABEL, stack_of},
+    spec::stack_of,
     wire::SnapshotKind,
 };
 
@@ -28,7 +29,7 @@ use crate::{
     control::ControlError,
     draft::Draft,
     projects::{activity, stacks::is_down},
-    volumes::{self, Restore},
+    volumes,
 };
 
 /// A request to return `stack` to a point.
@@ -43,7 +44,7 @@ pub(crate) struct Start<'a> {
 
 pub(crate) struct Started {
     pub(crate) changes: Vec<Change>,
-    pub(crate) id: Id<kind::ProjectRestore>,
+    pub(crate) id: ObjectId,
     pub(crate) volumes: BTreeMap<String, RestoredVolume>,
     /// The volumes of the point that will not be restored, each with the reason.
     pub(crate) missing: BTreeMap<String, String>,
@@ -111,7 +112,8 @@ pub(crate) fn start(
     }
 
     // A restore that repairs a failed one keeps the project stopped, and keeps the same way back.
-    let failed = state.restore_of(stack).filter(|last| last.is_mixed);
+    let last = state.restore_of(stack).map(|last| &last.progress);
+    let failed = last.filter(|last| last.is_mixed);
     let progress = RestoreProgress {
         point: request.point.id.clone(),
         requester: request.requester.clone(),
@@ -121,15 +123,16 @@ pub(crate) fn start(
         undo: failed.and_then(|last| last.undo.clone()),
         ..RestoreProgress::default()
     };
-    let (id, project) = (Id::from_random(rng.random()), project.clone());
-    let mut record = ProjectRestore::new(id, stack, RestoreState { progress, project });
-    record
-        .labels
-        .insert(STACK_LABEL.to_owned(), stack.to_owned());
-    if let Some(last) = state.get_by_name::<kind::ProjectRestore>(stack) {
-        draft.push(Change::remove_named(Kind::ProjectRestore, last.id.erase()))?;
+    let id = ObjectId::from_random(rng.random());
+    let restore = Box::new(Restore {
+        id,
+        updated_at: Timestamp::EPOCH,
+        progress,
+        project: project.clone(),
+    });
+    if let Some(change) = state.edit_project(stack, |own| own.restore = Some(restore)) {
+        draft.push(change)?;
     }
-    draft.push(Change::create_named(record))?;
     for change in
         crate::projects::following::pause(&draft.state, stack, shoal_types::object::Pause::Restore)
     {
@@ -154,7 +157,7 @@ fn check_idle(state: &State, stack: &str, now: Timestamp) -> Result<(), ControlE
     })
 }
 
-fn volume_request(state: &State, name: &str, source: &PointSource) -> Restore {
+fn volume_request(state: &State, name: &str, source: &PointSource) -> volumes::Restore {
     let volume = name.to_owned();
     let (source, node) = match source.clone() {
         PointSource::Backup { id: snapshot } => {
@@ -179,7 +182,7 @@ fn volume_request(state: &State, name: &str, source: &PointSource) -> Restore {
     // The volume stays on its home, so the snapshot's node may be drained.
     let home = state.volume(&name).and_then(|record| record.body.home);
     let node = node.map(|holder| home.unwrap_or(holder));
-    Restore { name, source, node }
+    volumes::Restore { name, source, node }
 }
 
 fn started_part(before: &State, after: &State, name: &str) -> Option<RestoredVolume> {
@@ -239,32 +242,33 @@ fn part_of(state: &State, name: &str, part: RestoredVolume) -> Part {
 /// Returns the next command of a restore, which is empty while it waits.
 pub(crate) fn advance(
     state: &State,
-    record: &ProjectRestore,
+    stack: &str,
+    record: &Restore,
     now: Timestamp,
     rng: &mut impl Rng,
 ) -> Vec<Change> {
-    let progress = &record.body.progress;
+    let progress = &record.progress;
     match progress.phase {
         RestorePhase::Ended => return Vec::new(),
-        RestorePhase::Installing => return collect(state, record),
+        RestorePhase::Installing => return collect(state, stack, record),
         RestorePhase::Staging | RestorePhase::Stopping => {}
     }
 
     let mut is_staged = true;
     for (name, part) in &progress.volumes {
         match part_of(state, name, *part) {
-            Part::Failed(error) => return abort(state, record, error, now),
+            Part::Failed(error) => return abort(state, stack, record, error, now),
             part => is_staged &= part == Part::Running(OperationPhase::Staged),
         }
     }
 
     match progress.phase {
-        RestorePhase::Staging if is_staged => vec![update(record, |body| {
+        RestorePhase::Staging if is_staged => update(state, stack, |body| {
             body.progress.phase = RestorePhase::Stopping;
-        })],
-        RestorePhase::Stopping if has_stopped(state, &record.name) => {
-            switch(state, record, now, rng)
-                .unwrap_or_else(|error| abort(state, record, error.to_string(), now))
+        }),
+        RestorePhase::Stopping if has_stopped(state, stack) => {
+            switch(state, stack, record, now, rng)
+                .unwrap_or_else(|error| abort(state, stack, record, error.to_string(), now))
         }
         _ => Vec::new(),
     }
@@ -282,11 +286,12 @@ fn has_stopped(state: &State, stack: &str) -> bool {
 
 fn switch(
     state: &State,
-    record: &ProjectRestore,
+    stack: &str,
+    record: &Restore,
     now: Timestamp,
     rng: &mut impl Rng,
 ) -> Result<Vec<Change>, ControlError> {
-    let (stack, RestoreState { progress, project }) = (record.name.as_str(), &record.body);
+    let (progress, project) = (&record.progress, &record.project);
     let mut draft = Draft::new(state.clone(), now);
 
     let mut undo = progress.undo.clone();
@@ -343,14 +348,16 @@ fn switch(
     };
     project::install(&mut draft, stack, project, entry, rng)?;
 
-    let mut changes = draft.into_changes();
+    // The first edit of the project checks that the restore has not been cancelled meanwhile.
+    let mut changes = vec![state.keep_project(stack)];
+    changes.extend(draft.into_changes());
     changes.extend(
         progress
             .volumes
             .keys()
             .filter_map(|name| volumes::operations::continue_restore(state, name)),
     );
-    changes.push(update(record, |body| {
+    changes.extend(update(state, stack, |body| {
         body.project = SavedProject::default();
         body.progress = RestoreProgress {
             phase: RestorePhase::Installing,
@@ -384,12 +391,12 @@ fn mark_unreachable(state: &State, progress: &RestoreProgress, undo: &mut Point)
 }
 
 /// Adds the data that nodes have replaced to the point for an undo, and ends with the last volume.
-fn collect(state: &State, record: &ProjectRestore) -> Vec<Change> {
-    let mut progress = record.body.progress.clone();
+fn collect(state: &State, stack: &str, record: &Restore) -> Vec<Change> {
+    let mut progress = record.progress.clone();
     let mut undo = progress
         .undo
         .as_ref()
-        .and_then(|id| local::find(state, &record.name, id))
+        .and_then(|id| local::find(state, stack, id))
         .cloned();
 
     progress.volumes.retain(|volume, part| {
@@ -418,11 +425,11 @@ fn collect(state: &State, record: &ProjectRestore) -> Vec<Change> {
         progress.phase = RestorePhase::Ended;
         progress.is_mixed = progress.error.is_some();
     }
-    if progress == record.body.progress {
+    if progress == record.progress {
         return Vec::new();
     }
 
-    let mut changes = vec![update(record, |body| body.progress = progress)];
+    let mut changes = update(state, stack, |body| body.progress = progress);
     changes.extend(undo.map(|undo| Change::update_named(undo.meta.version, undo.into())));
     changes
 }
@@ -430,11 +437,12 @@ fn collect(state: &State, record: &ProjectRestore) -> Vec<Change> {
 /// Returns the command that ends a restore which has not replaced anything yet.
 pub(crate) fn abort(
     state: &State,
-    record: &ProjectRestore,
+    stack: &str,
+    record: &Restore,
     error: String,
     now: Timestamp,
 ) -> Vec<Change> {
-    let progress = &record.body.progress;
+    let progress = &record.progress;
     if !matches!(
         progress.phase,
         RestorePhase::Staging | RestorePhase::Stopping
@@ -456,7 +464,7 @@ pub(crate) fn abort(
         }
     }
 
-    changes.push(update(record, |body| {
+    changes.extend(update(state, stack, |body| {
         body.project = SavedProject::default();
         body.progress.volumes.clear();
         (body.progress.phase, body.progress.error) = (RestorePhase::Ended, Some(error));
@@ -464,8 +472,12 @@ pub(crate) fn abort(
     changes
 }
 
-fn update(record: &ProjectRestore, edit: impl FnOnce(&mut RestoreState)) -> Change {
-    let mut updated = record.clone();
-    edit(&mut updated.body);
-    Change::update_named(record.meta.version, updated.into())
+fn update(state: &State, stack: &str, edit: impl FnOnce(&mut Restore)) -> Vec<Change> {
+    let change = state.edit_project(stack, |own| {
+        if let Some(restore) = &mut own.restore {
+            restore.updated_at = Timestamp::EPOCH;
+            edit(restore);
+        }
+    });
+    Vec::from_iter(change)
 }

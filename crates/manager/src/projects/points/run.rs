@@ -6,7 +6,7 @@ use shoal_raft_store::{Change, ProposeError, State, Store};
 use shoal_transport::clock;
 use shoal_types::{
     NodeId,
-    object::{Kind, LocalPoint, Point, PointSource, ProjectRestore, kind},
+    object::{Kind, LocalPoint, Point, PointSource, kind, project::Restore},
     wire::SnapshotRequest,
 };
 use tokio::time::sleep;
@@ -26,32 +26,34 @@ pub(crate) async fn run(store: &Store, hub: &Hub) {
 async fn advance_restores(store: &Store) {
     let mut states = store.watch();
     let has_work = |state: &Arc<State>| {
-        state
-            .list::<kind::ProjectRestore>()
-            .any(|record| record.body.progress.is_active())
+        state.admit_projects().is_ok() && state.restores().any(|(_, own)| own.progress.is_active())
     };
 
     while states.wait_for(has_work).await.is_ok() {
         let state = store.state();
-        let records: Vec<Arc<ProjectRestore>> = state.list().cloned().collect();
-        for record in records {
-            if let Err(error) = step(store, &state, &record).await {
-                debug!(%error, stack = record.name, "failed to advance the restore of a project");
+        for (stack, record) in state.restores().collect::<Vec<_>>() {
+            if let Err(error) = step(store, &state, stack, record).await {
+                debug!(%error, stack, "failed to advance the restore of a project");
             }
         }
         sleep(RESTORE_INTERVAL).await;
     }
 }
 
-async fn step(store: &Store, state: &State, record: &ProjectRestore) -> Result<(), ProposeError> {
-    let changes = restore::advance(state, record, clock::now(), &mut rand::rng());
+async fn step(
+    store: &Store,
+    state: &State,
+    stack: &str,
+    record: &Restore,
+) -> Result<(), ProposeError> {
+    let changes = restore::advance(state, stack, record, clock::now(), &mut rand::rng());
     if changes.is_empty() {
         return Ok(());
     }
 
     match store.propose(propose::command(changes)).await {
         Err(error @ ProposeError::TooLarge { .. }) => {
-            let changes = restore::abort(state, record, error.to_string(), clock::now());
+            let changes = restore::abort(state, stack, record, error.to_string(), clock::now());
             store.propose(propose::command(changes)).await.map(drop)
         }
         result => result.map(drop),

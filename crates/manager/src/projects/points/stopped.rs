@@ -4,25 +4,52 @@ use serde_json::Value;
 use shoal_raft_store::State;
 use shoal_types::{
     object::{
-        SavedProject,
-        project::{
-            MIGRATION_LABEL, MIGRATION_NO_NODE, RENAME_LABEL, RENAME_NO_NODE, STOPPED_LABEL,
-            STOPPED_NO_NODE,
-        },
+        SavedProject, Service,
+        project::{Held, Hold, LeftData, RenamePhase},
     },
     spec::{ServiceMode, ServiceSpec},
 };
 
+use crate::ControlError;
+
 const ZERO: ServiceMode = ServiceMode::Replicated { replicas: 0 };
 
-/// Returns whether the constraint is meant to match no node.
-pub(super) fn is_hold(constraint: &str) -> bool {
-    [STOPPED_NO_NODE, RENAME_NO_NODE, MIGRATION_NO_NODE].contains(&constraint)
+fn is_scaled_to_zero(spec: &ServiceSpec) -> bool {
+    spec.mode == ZERO
 }
 
-fn is_scaled_to_zero(spec: &ServiceSpec) -> bool {
-    let holds = [STOPPED_LABEL, RENAME_LABEL, MIGRATION_LABEL];
-    spec.mode == ZERO && !holds.iter().any(|label| spec.labels.contains_key(*label))
+/// Decides about the services that a rename or migration held when `backup` was made. They start,
+/// unless the other name of the rename runs now. Both projects would then do the same work.
+pub(super) fn after_hold(
+    state: &State,
+    backup: &State,
+    stack: &str,
+    project: &mut SavedProject,
+) -> Result<(), ControlError> {
+    let Some(hold) = backup.hold_of(stack).filter(|own| *own != Hold::Stopped) else {
+        return Ok(());
+    };
+    let is_incomplete = match &hold {
+        Hold::Renaming(own) => {
+            own.to == stack && matches!(own.phase, RenamePhase::Copying | RenamePhase::Cancelling)
+        }
+        Hold::Renamed { data, .. } => *data == LeftData::Incomplete,
+        Hold::Migrating(_) | Hold::Stopped => true,
+    };
+    if is_incomplete {
+        return Err(ControlError::precondition(format!(
+            "at that point, a rename or migration had not finished copying the data of {stack}: select another one from shoal project -p {stack} restore --list"
+        )));
+    }
+
+    let mut rivals = state.services_in_stack(hold.partner(stack).unwrap_or_default());
+    let held = rivals
+        .any(|own| own.replicas() > Some(0))
+        .then_some(Held::Stopped);
+    for service in &mut project.services {
+        service.extensions.held = service.extensions.held.and(held);
+    }
+    Ok(())
 }
 
 /// Gives the replicas of the point's deployment to the services that were scaled to zero, unless
@@ -51,14 +78,15 @@ pub(super) fn resume(state: &State, project: &mut SavedProject) -> Vec<String> {
     lines
 }
 
-/// Names what will not run among the restored `specs`, with the command that starts it.
+/// Names what will not run among the restored `services`, with the command that starts it.
 pub(super) fn warnings<'a>(
     stack: &str,
-    specs: impl Iterator<Item = &'a ServiceSpec>,
+    services: impl Iterator<Item = &'a Service>,
 ) -> Vec<String> {
     let (mut lines, mut is_stopped) = (Vec::new(), false);
-    for spec in specs {
-        is_stopped |= spec.labels.contains_key(STOPPED_LABEL);
+    for service in services {
+        let spec = &service.spec;
+        is_stopped |= service.is_held();
         if is_scaled_to_zero(spec) {
             let name = &spec.name;
             let short = name.strip_prefix(&format!("{stack}_")).unwrap_or(name);
@@ -82,7 +110,7 @@ mod tests {
     use shoal_raft_store::Change;
     use shoal_types::{
         Timestamp,
-        object::{DeploymentState, Sensitive, Service},
+        object::{DeploymentState, Sensitive},
     };
 
     use super::*;
@@ -90,11 +118,11 @@ mod tests {
 
     #[test]
     fn a_service_without_replicas_starts_or_the_plan_says_how_to_start_it() {
-        for (deployed, current, label, expected, text) in [
-            (3, 1, "", 3, "Scale service shop_web to 3"),
-            (3, 0, "", 0, "shoal project -p shop scale web=1"),
-            (0, 1, "", 0, "shoal project -p shop scale web=1"),
-            (3, 1, STOPPED_LABEL, 0, "shoal project start"),
+        for (deployed, current, held, expected, text) in [
+            (3, 1, None, 3, "Scale service shop_web to 3"),
+            (3, 0, None, 0, "shoal project -p shop scale web=1"),
+            (0, 1, None, 0, "shoal project -p shop scale web=1"),
+            (3, 1, Some(Held::Stopped), 0, "shoal project start"),
         ] {
             let mut draft = Draft::new(State::default(), Timestamp::EPOCH);
             let mode = ServiceMode::Replicated { replicas: current };
@@ -105,8 +133,10 @@ mod tests {
             draft.push(Change::CreateService { id, spec }).unwrap();
 
             let mut saved = Service::clone(draft.state.service(&id).unwrap());
-            saved.spec.mode = ZERO;
-            saved.spec.labels.insert(label.to_owned(), String::new());
+            saved.extensions.held = held;
+            if held.is_none() {
+                saved.spec.mode = ZERO;
+            }
             let json =
                 json!([{"Name": "shop_web", "Mode": {"Replicated": {"Replicas": deployed}}}]);
             let mut project = SavedProject {
@@ -119,10 +149,7 @@ mod tests {
             };
 
             let mut lines = resume(&draft.state, &mut project);
-            lines.extend(warnings(
-                "shop",
-                project.services.iter().map(|own| &own.spec),
-            ));
+            lines.extend(warnings("shop", project.services.iter()));
             assert_eq!(project.services[0].replicas(), Some(expected));
             assert!(lines.len() == 1 && lines[0].contains(text), "{lines:?}");
         }

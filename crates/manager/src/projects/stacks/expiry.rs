@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use shoal_raft_store::{Change, State};
 use shoal_types::{
-    Id, Timestamp,
-    object::{Expiry, LeaseState, StackRecord, StackState, kind},
+    Timestamp,
+    object::{Expiry, LeaseState, Project},
 };
 
 use super::{
@@ -19,7 +19,7 @@ use crate::{
     ControlError,
     projects::{
         deployments,
-        stack_record::{check_room, forget, is_current, record, replace, update},
+        stack_record::{check_room, forget, is_current, record, set_expiry},
     },
 };
 
@@ -81,18 +81,16 @@ pub fn lifetime(
 pub(crate) fn renew(
     state: &State,
     stack: &str,
-    id: Id<kind::StackRecord>,
     request: LifetimeRequest,
     now: Timestamp,
 ) -> Result<Vec<Change>, ControlError> {
     let stored = record(state, stack);
     let Some(lifetime) = lifetime(state, stack, request)? else {
-        let stays_suspended = |stored: &StackRecord| {
-            request.wanted == Lifetime::Unchanged && !is_current(state, stored)
-        };
+        let stays_suspended =
+            |stored: &Project| request.wanted == Lifetime::Unchanged && !is_current(state, stored);
         return Ok(stored
             .filter(|stored| !stays_suspended(stored))
-            .map(forget)
+            .map(|_| forget(state, stack))
             .unwrap_or_default());
     };
 
@@ -101,17 +99,14 @@ pub(crate) fn renew(
             Some(expiry) => (expiry.earlier_volumes.clone(), expiry.skips_backups),
             None => (inventory::known_volumes(state, stack), true),
         };
-    let body = StackState {
-        expiry: Some(Expiry {
-            lifetime,
-            remaining: lifetime,
-            counted_at: now,
-            earlier_volumes,
-            skips_backups,
-        }),
-        ..StackState::default()
+    let expiry = Expiry {
+        lifetime,
+        remaining: lifetime,
+        counted_at: now,
+        earlier_volumes,
+        skips_backups,
     };
-    Ok(replace(state, stack, id, body, state.fork_of(stack)))
+    Ok(set_expiry(state, stack, expiry, state.fork_of(stack)))
 }
 
 /// Returns the changes that precede the creation of a service without a lease, as by
@@ -129,14 +124,14 @@ pub(super) fn before_service(
         None if must_expire => Err(ControlError::precondition(format!(
             "this token deploys only stacks that expire: create {stack} with shoal deploy"
         ))),
-        Some(stored) if !must_expire && !inventory::has_services(state, stack) => {
-            Ok(forget(stored))
+        Some(_) if !must_expire && !inventory::has_services(state, stack) => {
+            Ok(forget(state, stack))
         }
         _ => Ok(Vec::new()),
     }
 }
 
-/// Returns whether the stack has expired. Its record and lease have not changed for `idle`.
+/// Returns whether the stack has expired. Its expiry and lease have not changed for `idle`.
 pub(super) fn is_due(state: &State, stack: &str, expiry: &Expiry, idle: Duration) -> bool {
     let lease = deployments::lease_of(state, stack);
     let is_held = lease.is_some_and(|lease| lease.body.renewed_at.is_some());
@@ -145,7 +140,8 @@ pub(super) fn is_due(state: &State, stack: &str, expiry: &Expiry, idle: Duration
 
 /// Returns the change that stores the progress of the countdown, if that is due.
 pub(super) fn checkpoint(
-    record: &StackRecord,
+    state: &State,
+    stack: &str,
     expiry: &Expiry,
     idle: Duration,
     now: Timestamp,
@@ -160,5 +156,5 @@ pub(super) fn checkpoint(
         counted_at: now,
         ..expiry.clone()
     };
-    Some(update(record, |body| body.expiry = Some(expiry)))
+    state.edit_project(stack, |own| own.expiry = Some(Box::new(expiry)))
 }

@@ -4,10 +4,8 @@ use std::time::Duration;
 
 use shoal_raft_store::{Change, State};
 use shoal_types::{
-    Id, Timestamp,
-    object::{
-        Expiry, Fork, ForkPhase, ForkPurpose, StackRecord, StackState, kind, project::Action,
-    },
+    Timestamp,
+    object::{Expiry, Fork, ForkPhase, ForkPurpose, Project, project::Action},
     spec::stack_of,
 };
 
@@ -19,7 +17,7 @@ use crate::{
     ControlError,
     projects::{
         activity,
-        stack_record::{check_room, is_current, record, replace},
+        stack_record::{check_room, is_current, record, set_expiry},
     },
     volumes::nodes::{is_drained, node_name},
 };
@@ -56,24 +54,19 @@ pub(crate) fn fork_lifetime(
 pub(crate) fn record_fork(
     state: &State,
     stack: &str,
-    id: Id<kind::StackRecord>,
     fork: &Fork,
     lifetime: Duration,
     now: Timestamp,
 ) -> Result<Vec<Change>, ControlError> {
     check_room(state, stack)?;
-    let expiry = Some(Expiry {
+    let expiry = Expiry {
         lifetime,
         remaining: lifetime,
         counted_at: now,
         skips_backups: true,
         ..Expiry::default()
-    });
-    let body = StackState {
-        expiry,
-        ..StackState::default()
     };
-    Ok(replace(state, stack, id, body, Some(fork)))
+    Ok(set_expiry(state, stack, expiry, Some(fork)))
 }
 
 /// Like [`record_fork`], for an existing fork. Fails once that has ended.
@@ -83,24 +76,20 @@ pub(crate) fn renew_fork(
     fork: &Fork,
     now: Timestamp,
 ) -> Result<Vec<Change>, ControlError> {
-    let (stored, expiry) = countdown(state, stack)?;
-    record_fork(state, stack, stored.id, fork, expiry.lifetime, now)
+    record_fork(state, stack, fork, countdown(state, stack)?.lifetime, now)
 }
 
-fn countdown<'a>(
-    state: &'a State,
-    stack: &str,
-) -> Result<(&'a StackRecord, &'a Expiry), ControlError> {
+fn countdown<'a>(state: &'a State, stack: &str) -> Result<&'a Expiry, ControlError> {
     let stored = record(state, stack).filter(|stored| is_current(state, stored));
     stored
-        .and_then(|stored| Some((stored, stored.body.expiry.as_ref()?)))
+        .and_then(|stored| stored.body.expiry.as_deref())
         .ok_or_else(|| being_removed(stack))
 }
 
 /// Fails unless services may be deployed to the fork.
 pub(super) fn check_ready<'a>(state: &'a State, stack: &str) -> Result<&'a Expiry, ControlError> {
     activity::require(activity::of_records(state, stack), stack, Action::Deploy)?;
-    Ok(countdown(state, stack)?.1)
+    countdown(state, stack)
 }
 
 /// Starts to remove a fork, unless that has begun. Its client gets `cause` as the error.
@@ -110,12 +99,12 @@ pub(crate) fn abort_fork(state: &State, stack: &str, cause: String) -> Vec<Chang
             && (stored.body.removal.is_none() || !is_current(state, stored))
     });
     stored
-        .map(|stored| removal::start(state, stack, stored.id, Some(cause)))
+        .map(|_| removal::start(state, stack, Some(cause)))
         .unwrap_or_default()
 }
 
 /// Returns why a fork must end before its expiry. With `has_job`, this leader is copying its data.
-pub(crate) fn early_end(state: &State, stored: &StackRecord, has_job: bool) -> Option<String> {
+pub(crate) fn early_end(state: &State, stored: &Project, has_job: bool) -> Option<String> {
     let fork = state.fork_of(&stored.name)?;
     if !is_current(state, stored) {
         return Some("the managers were restored".to_owned());

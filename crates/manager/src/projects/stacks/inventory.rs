@@ -13,7 +13,7 @@ use shoal_types::{
 };
 
 use crate::projects::{
-    deployments, held,
+    deployments,
     stack_record::{is_current, record},
 };
 
@@ -116,7 +116,8 @@ pub(super) fn data(state: &State, stack: &str) -> StackData {
                 data.external.extend(names);
                 continue;
             }
-            // A token can declare any name with its prefix, so its word is not enough.
+            // A removal deletes adopted volumes. A deploy token could name someone else's unlabelled
+            // volume, so adopt only those of an administrator's services.
             if service.spec.extensions.confined.is_none() && is_named_after(state, name, stack) {
                 data.adopted.extend(names.clone());
             }
@@ -180,7 +181,6 @@ pub(super) fn request(state: &State, stack: &str, data: StackData) -> PurgeReque
         for (name, _) in mounts.filter_map(named_volume) {
             shared.extend(expansions(state, service, name));
         }
-        shared.extend(held::stopped_mounts(&service.spec, "volume"));
     }
     // No other service may mount a fork's volume, although the start of its template may match.
     shared.retain(|name| !data.is_fork || !name.contains("{{"));

@@ -33,4 +33,4 @@ pub(crate) use self::{
 };
 #[cfg(test)]
 pub(crate) use self::{forks::early_end, removal::answered, run::plan};
-pub use super::stack_record::{is_current, is_down};
+pub use super::stack_record::{is_current, is_down, temporary};

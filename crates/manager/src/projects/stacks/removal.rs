@@ -4,10 +4,10 @@ use std::{collections::BTreeMap, path::Path, time::Duration};
 
 use shoal_raft_store::{Change, State, VolumeChange};
 use shoal_types::{
-    Id, KeptCause, NodeId,
+    KeptCause, NodeId,
     object::{
-        ForkPhase, Homes, Kind, NamedKind, PurgeReport, StackRecord, StackRemoval, StackState,
-        Volume, kind, project::Action,
+        ForkPhase, Homes, Kind, NamedKind, Project, PurgeReport, StackRemoval, Volume, kind,
+        project::{Action, ProjectState},
     },
     spec::stack_of,
 };
@@ -17,8 +17,8 @@ use crate::{
     ControlError,
     draft::Draft,
     projects::{
-        activity, held,
-        stack_record::{check_room, expires, forget, in_progress, is_down, replace, update},
+        activity, holds,
+        stack_record::{check_room, epoch, expires, forget, in_progress, is_down, update},
     },
 };
 
@@ -69,7 +69,7 @@ pub fn check_remover(state: &State, stack: &str, remover: Remover) -> Result<(),
 
 /// Returns the losses that a removal must accept, by the ID that accepts each.
 pub fn hazards(state: &State, stack: &str) -> BTreeMap<String, String> {
-    let is_undone = inventory::services(state, stack).any(|own| held::is_undone(state, own));
+    let is_undone = holds::is_undone(state, stack);
     let mut volumes = doomed_volumes(state, stack);
     volumes.retain(|name| {
         let marked = state
@@ -115,16 +115,11 @@ pub(crate) fn check_free(state: &State, stack: &str) -> Result<(), ControlError>
 }
 
 /// Returns the command that starts a removal. For one in progress, it clears the nodes' errors.
-pub(super) fn start(
-    state: &State,
-    stack: &str,
-    id: Id<kind::StackRecord>,
-    cause: Option<String>,
-) -> Vec<Change> {
-    if let Some((stored, removal)) = in_progress(state, stack) {
+pub(super) fn start(state: &State, stack: &str, cause: Option<String>) -> Vec<Change> {
+    if let Some((_, removal)) = in_progress(state, stack) {
         let mut removal = removal.clone();
         removal.pending.values_mut().for_each(String::clear);
-        return vec![update(stored, |body| body.removal = Some(removal))];
+        return update(state, stack, |own| own.removal = Some(Box::new(removal)));
     }
 
     let (doomed, fork) = (doomed_volumes(state, stack), state.fork_of(stack));
@@ -149,32 +144,29 @@ pub(super) fn start(
             Change::RemoveService { id: service.id },
         );
     }
-    step.remove_all::<kind::Follow>(state, stack);
     step.remove_all::<kind::Lease>(state, stack);
     step.remove_all::<kind::Deployment>(state, stack);
-    step.remove_all::<kind::Maintenance>(state, stack);
     step.remove_all::<kind::LocalPoint>(state, stack);
-    step.remove_all::<kind::ProjectRestore>(state, stack);
     // A failed copy has created none, and the next attempt needs the preview's own values.
     if step.removal.cause.is_none() || fork.is_none_or(|fork| fork.phase != ForkPhase::Copying) {
         step.remove_all::<kind::Secret>(state, stack);
         step.remove_all::<kind::Config>(state, stack);
-    }
-    if let Some(config) = crate::projects::deployments::data::config(state, stack) {
-        let removal = Change::remove_named(shoal_types::object::Kind::Config, config.id.erase());
-        step.remove(format!("config {}", config.name), removal);
     }
     // The next preview may use the same host paths.
     if expires(state, stack) {
         step.forget_paths(state, stack, Path::is_absolute);
     }
 
-    let body = StackState {
-        removal: Some(step.removal),
-        ..StackState::default()
-    };
-    let mut changes = replace(state, stack, id, body, fork);
-    changes.extend(activity::before_removal(state, stack));
+    // The removal of the services ends the hold, which may also change the other name of a rename.
+    let mut changes = update(state, stack, |own| {
+        *own = ProjectState {
+            hold: own.hold.take(),
+            origin: fork.cloned().map(Box::new),
+            removal: Some(Box::new(step.removal)),
+            epoch: epoch(state),
+            ..ProjectState::default()
+        };
+    });
     changes.extend(step.draft.into_changes());
     if expires(state, stack) {
         changes.extend(crate::certify::previews::mark(state, stack));
@@ -185,7 +177,7 @@ pub(super) fn start(
 /// Returns the next command of a removal whose record has not changed for `idle`.
 pub(super) fn advance(
     state: &State,
-    stored: &StackRecord,
+    stored: &Project,
     removal: &StackRemoval,
     idle: Duration,
 ) -> Vec<Change> {
@@ -193,7 +185,7 @@ pub(super) fn advance(
     let is_fork = state.fork_of(stack).is_some();
     if is_fork && inventory::has_services(state, stack) {
         // A write has raced with the removal.
-        return start(state, stack, stored.id, removal.cause.clone());
+        return start(state, stack, removal.cause.clone());
     }
     if removal.is_finished && !is_fork {
         // Only the record still says that such a volume is external.
@@ -208,11 +200,11 @@ pub(super) fn advance(
         return if !is_old || is_needed {
             Vec::new()
         } else {
-            forget(stored)
+            forget(state, stack)
         };
     }
     if in_progress(state, stack).is_none() && !is_fork {
-        return forget(stored);
+        return forget(state, stack);
     }
 
     let mut step = Step::new(state, removal.clone());
@@ -249,18 +241,18 @@ pub(super) fn advance(
             removal.data.is_restored_fork || !inventory::has_data(&step.draft.state, stack, fork)
         });
     }
-    step.into_changes(stored)
+    step.into_changes(state, stack)
 }
 
 /// Returns the command that records a node's answer in the sweep `sweep`.
 pub(crate) fn answered(
     state: &State,
-    stored: &StackRecord,
+    stored: &Project,
     node: NodeId,
     sweep: u32,
     report: &PurgeReport,
 ) -> Vec<Change> {
-    let Some(removal) = &stored.body.removal else {
+    let Some(removal) = stored.body.removal.as_deref() else {
         return Vec::new();
     };
     let mut step = Step::new(state, removal.clone());
@@ -297,7 +289,7 @@ pub(crate) fn answered(
             step.start_sweep(state);
         }
     }
-    step.into_changes(stored)
+    step.into_changes(state, &stored.name)
 }
 
 /// One command in preparation.
@@ -391,22 +383,20 @@ impl Step {
         }
     }
 
-    fn into_changes(self, stored: &StackRecord) -> Vec<Change> {
-        let Self {
-            draft,
-            removal,
-            frees_name,
-        } = self;
-        let mut changes = draft.into_changes();
-        let mut updated = stored.clone();
-        updated.body.removal = Some(removal);
-        if let Some(fork) = updated.extensions.fork.as_mut().filter(|_| frees_name) {
-            fork.phase = ForkPhase::Removed;
-        }
+    fn into_changes(self, state: &State, stack: &str) -> Vec<Change> {
+        let mut changes = self.draft.into_changes();
+        let mut edit = state.edit_project(stack, |own| {
+            own.removal = Some(Box::new(self.removal));
+            if let Some(fork) = own.origin.as_mut().filter(|_| self.frees_name) {
+                fork.phase = ForkPhase::Removed;
+            }
+        });
 
-        if !changes.is_empty() || updated != *stored {
-            changes.push(Change::update_named(stored.meta.version, updated.into()));
+        // The objects may belong to a new stack of this name by the time that the command applies.
+        if !changes.is_empty() {
+            edit.get_or_insert_with(|| state.keep_project(stack));
         }
+        changes.extend(edit);
         changes
     }
 }

@@ -1,13 +1,18 @@
 //! The leader's loop that expires and removes stacks, and the requests that users make of it.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeMap,
+    hash::{DefaultHasher, Hash as _, Hasher as _},
+    sync::Arc,
+    time::Duration,
+};
 
 use futures_util::future::BoxFuture;
 use shoal_raft_store::{Change, State, Store};
 use shoal_transport::{clock, session};
 use shoal_types::{
-    Id, NodeId, Version,
-    object::{PurgeReport, PurgeRequest, StackRecord, kind, project::Action},
+    NodeId, Timestamp, Version,
+    object::{Project, PurgeReport, PurgeRequest, project::Action},
     wire::Open,
 };
 use tokio::time::{Instant, sleep, timeout};
@@ -23,7 +28,7 @@ use crate::{
     hub::Hub,
     projects::{
         activity, deployments,
-        stack_record::{forget, in_progress, is_current, is_down, update},
+        stack_record::{forget, in_progress, is_current, is_down, record, temporary, update},
     },
     propose,
 };
@@ -38,7 +43,28 @@ pub(crate) const AHEAD_LIMIT: Duration = Duration::from_secs(5);
 /// The most requests to nodes at a time.
 const MAX_JOBS: usize = 64;
 
-type RecordId = Id<kind::StackRecord>;
+/// A project, and the version of its lease, as they have been since a time.
+struct Idle {
+    project: Arc<Project>,
+    lease: Option<Version>,
+    since: Instant,
+}
+
+impl Idle {
+    fn new(state: &State, project: &Arc<Project>) -> Self {
+        Self {
+            project: project.clone(),
+            lease: deployments::lease_of(state, &project.name).map(|lease| lease.meta.version),
+            since: Instant::now(),
+        }
+    }
+
+    /// Other fields, such as the results of polls, must not restart a countdown.
+    fn is_same(&self, other: &Self) -> bool {
+        let (own, later) = (&self.project.body, &other.project.body);
+        (self.lease, &own.expiry, &own.removal) == (other.lease, &later.expiry, &later.removal)
+    }
+}
 
 impl Control {
     /// Starts to remove a stack with its data.
@@ -53,12 +79,7 @@ impl Control {
             let decide = |state: &State| -> Result<Vec<Change>, ControlError> {
                 check_remover(state, stack, remover)?;
                 removal::check_accepted(state, stack, accepted)?;
-                Ok(removal::start(
-                    state,
-                    stack,
-                    Id::from_random(rand::random()),
-                    None,
-                ))
+                Ok(removal::start(state, stack, None))
             };
             commit(&self.store, &decide).await
         })
@@ -89,75 +110,88 @@ impl Control {
 /// Runs for one term of leadership, until it is dropped.
 pub(crate) async fn run(store: &Store, hub: &Arc<Hub>) {
     let mut states = store.watch();
-    let mut seen = BTreeMap::<RecordId, ((Version, Option<Version>), Instant)>::new();
-    let mut jobs = BTreeMap::<(RecordId, NodeId), AbortOnDropHandle<()>>::new();
+    let mut seen = BTreeMap::<String, Idle>::new();
+    let mut jobs = BTreeMap::<(String, Timestamp, NodeId), AbortOnDropHandle<()>>::new();
     let mut ahead_since = None;
 
-    let has_records = |state: &Arc<State>| state.list::<kind::StackRecord>().next().is_some();
-    while states.wait_for(has_records).await.is_ok() {
+    let has_work = |state: &Arc<State>| temporary(state).next().is_some();
+    while states.wait_for(has_work).await.is_ok() {
         sleep(INTERVAL).await;
         let state = store.state();
-        seen.retain(|id, _| state.get(*id).is_some());
-        jobs.retain(|(id, node), job| {
-            !job.is_finished() && state.get(*id).is_some() && !is_down(&state, *node)
+        seen.retain(|stack, _| record(&state, stack).is_some());
+        jobs.retain(|(stack, started_at, node), job| {
+            !job.is_finished()
+                && removed(&state, stack, *started_at).is_some()
+                && !is_down(&state, *node)
         });
 
         let is_ahead = has_node_ahead(&state);
         ahead_since = is_ahead.then(|| ahead_since.unwrap_or_else(Instant::now));
 
-        let ids: Vec<RecordId> = state
-            .list::<kind::StackRecord>()
-            .map(|record| record.id)
-            .collect();
-        for id in ids {
+        for stack in temporary(&state).map(|project| &project.name) {
             let state = store.state();
-            let Some(record) = state.get(id) else {
+            let Some(project) = state.project(stack).filter(|own| own.body.is_temporary()) else {
                 continue;
             };
-            let lease = deployments::lease_of(&state, &record.name);
-            let versions = (record.meta.version, lease.map(|lease| lease.meta.version));
-            let last = seen.entry(id).or_insert_with(|| (versions, Instant::now()));
-            if last.0 != versions {
-                *last = (versions, Instant::now());
-            }
+            let now = Idle::new(&state, project);
+            let idle = seen
+                .remove(stack)
+                .filter(|last| last.is_same(&now))
+                .unwrap_or(now);
+            let elapsed = idle.since.elapsed();
+            seen.insert(stack.clone(), idle);
 
+            let has_job = project
+                .body
+                .origin
+                .iter()
+                .any(|fork| hub.forks.is_running(fork.id));
             let changes = match ahead_since {
-                None => match forks::early_end(&state, record, hub.forks.is_running(id)) {
-                    Some(cause) => forks::abort_fork(&state, &record.name, cause),
-                    None => plan(&state, record, last.1.elapsed()),
+                None => match forks::early_end(&state, project, has_job) {
+                    Some(cause) => forks::abort_fork(&state, stack, cause),
+                    None => plan(&state, project, elapsed),
                 },
-                Some(since) if since.elapsed() >= AHEAD_LIMIT && is_current(&state, record) => {
-                    vec![update(record, |body| body.epoch = None)]
+                Some(since) if since.elapsed() >= AHEAD_LIMIT && is_current(&state, project) => {
+                    update(&state, stack, |own| own.epoch = None)
                 }
                 Some(_) => continue,
             };
             if !changes.is_empty()
                 && let Err(error) = store.propose(propose::command(changes)).await
             {
-                tracing::debug!(%error, stack = record.name, "failed to update the record of a stack");
+                tracing::debug!(%error, stack, "failed to update a temporary project");
             }
 
-            for node in nodes_to_ask(&store.state(), &record.name) {
+            for (started_at, node) in nodes_to_ask(&store.state(), stack) {
                 if jobs.len() < MAX_JOBS {
-                    jobs.entry((id, node)).or_insert_with(|| {
-                        AbortOnDropHandle::new(tokio::spawn(purge(
-                            store.clone(),
-                            hub.clone(),
-                            id,
-                            node,
-                        )))
-                    });
+                    jobs.entry((stack.clone(), started_at, node))
+                        .or_insert_with(|| {
+                            let job =
+                                purge(store.clone(), hub.clone(), stack.clone(), started_at, node);
+                            AbortOnDropHandle::new(tokio::spawn(job))
+                        });
                 }
             }
         }
     }
 }
 
-/// Returns the next command for a record. It and the stack's lease have not changed for `idle`.
-pub(crate) fn plan(state: &State, record: &StackRecord, idle: Duration) -> Vec<Change> {
+/// Returns the project of `stack` if it still has the removal that has started at this time.
+fn removed<'a>(state: &'a State, stack: &str, started_at: Timestamp) -> Option<&'a Project> {
+    let is_same = |own: &&Project| {
+        own.body
+            .removal
+            .iter()
+            .any(|own| own.started_at == started_at)
+    };
+    record(state, stack).filter(is_same)
+}
+
+/// Returns the next command for a temporary project. Its expiry, removal and lease have not changed for `idle`.
+pub(crate) fn plan(state: &State, record: &Project, idle: Duration) -> Vec<Change> {
     match (&record.body.removal, &record.body.expiry) {
         (Some(removal), _) => removal::advance(state, record, removal, idle),
-        (None, None) => forget(record),
+        (None, None) => forget(state, &record.name),
         (None, Some(_)) if !is_current(state, record) => Vec::new(),
         (None, Some(_))
             if activity::require(
@@ -174,9 +208,9 @@ pub(crate) fn plan(state: &State, record: &StackRecord, idle: Duration) -> Vec<C
                 stack = record.name,
                 "removing an expired stack with its volumes"
             );
-            removal::start(state, &record.name, record.id, None)
+            removal::start(state, &record.name, None)
         }
-        (None, Some(left)) => expiry::checkpoint(record, left, idle, clock::now())
+        (None, Some(left)) => expiry::checkpoint(state, &record.name, left, idle, clock::now())
             .into_iter()
             .collect(),
     }
@@ -188,26 +222,35 @@ pub(crate) fn has_node_ahead(state: &State) -> bool {
         .any(|node| node.description.extensions.is_ahead && !is_down(state, node.id))
 }
 
-fn nodes_to_ask(state: &State, stack: &str) -> Vec<NodeId> {
-    let removals = in_progress(state, stack).into_iter();
-    let pending = removals.flat_map(|(_, removal)| removal.pending.keys().copied());
-    pending.filter(|node| !is_down(state, *node)).collect()
+fn nodes_to_ask(state: &State, stack: &str) -> Vec<(Timestamp, NodeId)> {
+    // The answers cannot be stored until all managers are upgraded.
+    let Some((_, removal)) = in_progress(state, stack).filter(|_| state.admit_projects().is_ok())
+    else {
+        return Vec::new();
+    };
+    let nodes = removal
+        .pending
+        .keys()
+        .filter(|node| !is_down(state, **node));
+    nodes.map(|node| (removal.started_at, *node)).collect()
 }
 
 /// Asks one node to delete the stack's data, and commits its answer.
-async fn purge(store: Store, hub: Arc<Hub>, id: RecordId, node: NodeId) {
+async fn purge(store: Store, hub: Arc<Hub>, stack: String, started_at: Timestamp, node: NodeId) {
     // A deposed leader may not know that the name is in use again.
     let Ok(state) = store.read().await else {
         return;
     };
-    let Some((record, removal)) = state.get(id).and_then(|own| in_progress(&state, &own.name))
+    let Some((record, removal)) =
+        removed(&state, &stack, started_at).and_then(|_| in_progress(&state, &stack))
     else {
         return;
     };
     let sweep = removal.sweep;
-    let mix = |key: u64, byte: u8| key.wrapping_mul(131).wrapping_add(u64::from(byte));
+    let mut key = DefaultHasher::new();
+    (&stack, started_at.0, sweep).hash(&mut key);
     let request = PurgeRequest {
-        key: id.as_str().bytes().fold(u64::from(sweep), mix),
+        key: key.finish(),
         ..inventory::request(&state, &record.name, removal.data.clone())
     };
 
@@ -239,8 +282,7 @@ async fn purge(store: Store, hub: Arc<Hub>, id: RecordId, node: NodeId) {
     .await;
 
     let decide = |state: &State| -> Result<Vec<Change>, ControlError> {
-        let changes = state
-            .get(id)
+        let changes = removed(state, &stack, started_at)
             .map(|own| removal::answered(state, own, node, sweep, &report));
         Ok(changes.unwrap_or_default())
     };

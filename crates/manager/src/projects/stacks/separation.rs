@@ -173,9 +173,7 @@ fn former_user(state: &State, stack: &str, place: &Place<'_>) -> Option<String> 
 
 /// Returns an expiring stack that writes to `place`, unless the name shows whose volume it is.
 fn expiring_writer<'a>(state: &'a State, place: &Place<'_>) -> Option<&'a str> {
-    let mut stacks = state
-        .list::<kind::StackRecord>()
-        .map(|stored| stored.name.as_str());
+    let mut stacks = state.projects().map(|stored| stored.name.as_str());
     stacks.find(|stack| {
         expires(state, stack)
             && !matches!(place, Place::Volume(name) if is_named_after(state, name, stack))

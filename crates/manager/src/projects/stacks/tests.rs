@@ -4,14 +4,14 @@ use shoal_raft_store::{Change, Command, State};
 use shoal_types::{
     Id, Timestamp, Version,
     format::FeatureLevel,
-    object::{Cluster, Lease, LeaseState, NodeState, PurgeReport, StackState, VolumeCopy},
+    object::{Cluster, Lease, LeaseState, NodeState, PurgeReport, VolumeCopy},
     spec::{Bind, Mount, MountKind, STACK_LABEL, ServiceMode, ServiceSpec},
 };
 
 use super::*;
 use crate::{
     ControlError,
-    projects::stack_record::{record, replace},
+    projects::stack_record::{record, update},
     testing::{cluster_changes, node, node_id, service_id, service_spec},
 };
 
@@ -70,8 +70,8 @@ impl World {
     }
 
     fn deploy(&mut self, wanted: Lifetime, limit: Option<Duration>) -> Result<(), ControlError> {
-        let (id, request) = (Id::from_random([1; 17]), LifetimeRequest { wanted, limit });
-        self.apply(renew(&self.0, "pr-1", id, request, Timestamp(1))?);
+        let request = LifetimeRequest { wanted, limit };
+        self.apply(renew(&self.0, "pr-1", request, Timestamp(1))?);
         Ok(())
     }
 
@@ -316,17 +316,9 @@ fn elections_do_not_prolong_the_record_of_a_removal() {
         is_finished: true,
         ..Default::default()
     };
-    let body = StackState {
-        removal: Some(removal),
-        ..StackState::default()
-    };
-    world.apply(replace(
-        &world.0,
-        "pr-1",
-        Id::from_random([1; 17]),
-        body,
-        None,
-    ));
+    world.apply(update(&world.0, "pr-1", |own| {
+        (own.removal, own.epoch) = (Some(Box::new(removal)), Some(0));
+    }));
     world.wait(Duration::from_mins(1));
     assert!(record(&world.0, "pr-1").is_some());
 

@@ -43,8 +43,7 @@ fn a_killed_or_failed_operation_leaves_the_project_as_it_was() {
             world.activity("shop"),
             lease.map(|own| deployments::deployer(own)),
             deployments::history(state, "shop", world.now),
-            state.get_by_name::<kind::StackRecord>("shop").cloned(),
-            following::of(state, "shop").cloned(),
+            state.project("shop").cloned(),
         )
     };
 

@@ -1,8 +1,9 @@
 //! The life cycle of a project: its table, its leases and its problems.
 
 mod databases;
-mod labels;
+mod holds;
 mod leases;
+mod migrate;
 mod table;
 
 use std::time::Duration;
@@ -13,7 +14,7 @@ use shoal_types::{
     format::FeatureLevel,
     object::{
         Deployer, HistoryEntry, LeaseId,
-        project::{Action, RENAME_LABEL},
+        project::{Action, Hold, RenamePhase, Renaming},
     },
     spec::{STACK_LABEL, ServiceMode, ServiceSpec},
 };
@@ -94,25 +95,26 @@ impl World {
         id
     }
 
-    fn held(&mut self, name: &str, label: &str, value: &str) -> ServiceId {
-        self.service(name, 0, |spec| {
-            spec.labels.extend([(label.into(), value.into())]);
-        })
+    fn hold(&mut self, id: ServiceId, hold: &Hold) {
+        self.apply(testing::hold(&self.state, id, hold));
     }
 
-    /// Creates a service of each name for each of its phases. `live` stands for no label.
-    fn rename(&mut self, shop: &str, store: &str) {
-        for (stack, other, phases) in [("shop", "store", shop), ("store", "shop", store)] {
-            for (index, phase) in phases.split_whitespace().enumerate() {
-                let name = format!("{stack}_{index}");
-                if phase == "live" {
-                    self.service(&name, 1, |_| {});
-                } else {
-                    let mark = serde_json::json!({"other": other, "phase": phase, "replicas": 1});
-                    self.held(&name, RENAME_LABEL, &mark.to_string());
-                }
-            }
-        }
+    fn start(&mut self, id: ServiceId) {
+        self.apply([Change::SetServiceHeld { id, held: None }]);
+    }
+
+    fn held(&mut self, name: &str, hold: &Hold) -> ServiceId {
+        let id = self.service(name, 0, |_| {});
+        self.hold(id, hold);
+        id
+    }
+
+    /// Creates `shop_db` and `store_db`, which both wait for the copy.
+    fn rename(&mut self) -> [ServiceId; 2] {
+        let old = self.service("shop_db", 0, |_| {});
+        let new = self.held("store_db", &renaming(RenamePhase::Copying));
+        self.hold(old, &renaming(RenamePhase::Copying));
+        [old, new]
     }
 
     fn acquire(&mut self, request: Acquisition) -> Result<LeaseId, ControlError> {
@@ -173,4 +175,9 @@ fn request(stack: &str, action: Action) -> Acquisition {
         entry: Some(Box::<HistoryEntry>::default()),
         ..Acquisition::default()
     }
+}
+
+fn renaming(phase: RenamePhase) -> Hold {
+    let (from, to) = ("shop".to_owned(), "store".to_owned());
+    Hold::Renaming(Renaming { from, to, phase })
 }

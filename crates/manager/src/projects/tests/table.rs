@@ -1,13 +1,16 @@
 use std::{env, fs};
 
-use shoal_raft_store::Change;
-use shoal_types::object::{
-    Deployer, Fork, ForkPurpose, Point, ProjectRestore, RestorePhase, RestoreProgress,
-    RestoreState, SavedProject, StackRecord, StackRemoval, StackState,
-    project::{Action, Activity, MIGRATION_LABEL, Remedy, Rename, STOPPED_LABEL, Verdict},
+use shoal_types::{
+    ObjectId,
+    object::{
+        Deployer, Fork, ForkPurpose, Point, RestorePhase, RestoreProgress, SavedProject,
+        project::{
+            Action, Activity, Hold, Migration, Remedy, Rename, RenamePhase, Restore, Verdict,
+        },
+    },
 };
 
-use super::{World, request};
+use super::{World, renaming, request};
 use crate::{
     ControlError,
     projects::{
@@ -50,17 +53,25 @@ fn world_in(activity: &Activity) -> World {
                 (progress.phase, progress.is_mixed) = (RestorePhase::Ended, true);
                 (progress.point, progress.error) = ("p".to_owned(), Some("failed".to_owned()));
             }
-            let record =
-                ProjectRestore::new(world.id(), "shop", RestoreState { progress, project });
-            world.apply([Change::create_named(record)]);
+            let (id, updated_at) = (ObjectId::MIN, world.now);
+            let restore = Some(Box::new(Restore {
+                id,
+                updated_at,
+                progress,
+                project,
+            }));
+            world.apply(
+                world
+                    .state
+                    .edit_project("shop", |own| own.restore = restore),
+            );
         }
         Activity::Forking => {
-            let (id, fork) = (world.id(), Fork::default());
+            let fork = Fork::default();
             world.apply(
                 stacks::record_fork(
                     &world.state,
                     "shop",
-                    id,
                     &fork,
                     Fork::DEFAULT_LIFETIME,
                     world.now,
@@ -68,21 +79,17 @@ fn world_in(activity: &Activity) -> World {
                 .unwrap(),
             );
         }
-        Activity::Renaming(_) => world.rename("replaced", "copying"),
-        Activity::Renamed { .. } => world.rename("replaced", "live"),
-        Activity::Migrating => _ = world.held("shop_db", MIGRATION_LABEL, "host"),
-        Activity::Removing { .. } => {
-            let body = StackState {
-                epoch: Some(0),
-                expiry: None,
-                removal: Some(StackRemoval::default()),
-            };
-            let record = StackRecord::new(world.id(), "shop", body);
-            world.apply([Change::create_named(record)]);
+        Activity::Renaming(_) => _ = world.rename(),
+        Activity::Renamed { .. } => {
+            let [_, new] = world.rename();
+            world.hold(new, &renaming(RenamePhase::Copied));
+            world.start(new);
         }
-        Activity::Stopped | Activity::PartlyStopped => {
-            world.held("shop_db", STOPPED_LABEL, "{}");
-        }
+        Activity::Migrating => _ = world.held("shop_db", &Hold::Migrating(Migration::default())),
+        Activity::Removing { .. } => world.apply(world.state.edit_project("shop", |own| {
+            (own.removal, own.epoch) = (Some(Box::default()), Some(0));
+        })),
+        Activity::Stopped | Activity::PartlyStopped => _ = world.held("shop_db", &Hold::Stopped),
     }
     assert_eq!(activity::of(&world.state, "shop", world.now), *activity);
     world

@@ -124,9 +124,7 @@ fn stacks(state: &State) -> BTreeSet<String> {
             .iter()
             .any(|recipe| recipe.policy.is_some())
     });
-    let followed = state
-        .list::<kind::Follow>()
-        .map(|record| record.name.as_str());
+    let followed = following::all(state).map(|(stack, _)| stack);
     records
         .filter_map(|record| stack_of(&record.labels))
         .chain(followed)

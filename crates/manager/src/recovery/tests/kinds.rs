@@ -18,7 +18,7 @@ use shoal_types::{
     git::{DeployKey, GitCredentials, GitError, GitSource, HostKey, Refs},
     object::{
         AlertFormat, AlertState, AnyNamed, BackupSettings, File, Grant, Kind, Named, NamedKind,
-        Pause, PointCause, PointState, Recipe, RestoreState, TokenState, UpdatePolicy, kind,
+        Pause, PointCause, PointState, Recipe, TokenState, UpdatePolicy, kind,
     },
     spec::STACK_LABEL,
     unattended::{Job, Report},
@@ -41,23 +41,28 @@ enum Fate {
     Dropped,
     /// The new cluster has its own.
     Succeeded,
+    /// Only backups of earlier releases have them.
+    Converted,
 }
 
 /// Returns the fate of a kind, and an object of it unless [`lost_cluster`] has one.
 fn example(kind: Kind) -> (Fate, Option<AnyNamed>) {
-    use Fate::{Dropped, Imported, Succeeded};
+    use Fate::{Converted, Dropped, Imported, Succeeded};
 
     let (fate, object) = match kind {
         Kind::Cluster | Kind::Node => return (Succeeded, None),
-        Kind::Service | Kind::Task | Kind::Network | Kind::Secret | Kind::Volume | Kind::Follow => {
+        Kind::Service
+        | Kind::Task
+        | Kind::Network
+        | Kind::Secret
+        | Kind::Volume
+        | Kind::Project => {
             return (Imported, None);
         }
         Kind::Config => (Imported, named::<kind::Config>(File::new("text")).into()),
         Kind::Certificate => (Imported, plain::<kind::Certificate>()),
         Kind::Lease => (Imported, plain::<kind::Lease>()),
         Kind::Homes => (Imported, plain::<kind::Homes>()),
-        Kind::Maintenance => (Imported, plain::<kind::Maintenance>()),
-        Kind::StackRecord => (Imported, plain::<kind::StackRecord>()),
         Kind::BackupRecord => (Dropped, plain::<kind::BackupRecord>()),
         Kind::Token => {
             let body = TokenState {
@@ -107,12 +112,9 @@ fn example(kind: Kind) -> (Fate, Option<AnyNamed>) {
             };
             (Dropped, named::<kind::LocalPoint>(body).into())
         }
-        Kind::ProjectRestore => {
-            let (progress, project) = Default::default();
-            (
-                Dropped,
-                named::<kind::ProjectRestore>(RestoreState { progress, project }).into(),
-            )
+        // They become a project when the backup is read.
+        Kind::Maintenance | Kind::StackRecord | Kind::ProjectRestore | Kind::Follow => {
+            return (Converted, None);
         }
     };
     (fate, Some(object))
@@ -291,6 +293,7 @@ async fn recover(restarts: bool) {
         let (old, new) = (names(&lost, kind), names(&store.state(), kind));
         let is_right = match example(kind).0 {
             Fate::Imported => new == old,
+            Fate::Converted => continue,
             Fate::Dropped => new.is_empty(),
             Fate::Succeeded => new.len() == 1 && new.is_disjoint(&old),
         };
@@ -330,11 +333,6 @@ fn an_import_finishes_although_its_names_were_taken_during_an_interruption() {
     for done in 1..all.len() {
         let mut state = new_cluster();
         apply(&mut state, all[..done].to_vec());
-        if follow::of(&state, "shop").is_none() {
-            let mut polled = named::<kind::Follow>(Default::default());
-            polled.body.following.epoch = state.cluster().map(|cluster| cluster.epoch);
-            apply(&mut state, vec![Change::create_named(polled)]);
-        }
         for kind in kinds() {
             if let Some(object) = example(kind).1.filter(|_| names(&state, kind).is_empty()) {
                 apply(&mut state, vec![Change::create_named(object)]);

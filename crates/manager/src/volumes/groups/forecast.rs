@@ -146,7 +146,7 @@ fn frees_resources(state: &State, task: &Task) -> bool {
     state.service(&task.service).is_none_or(|service| {
         let is_surplus = |replicas| matches!(task.slot, TaskSlot::Slot(slot) if slot.0 > replicas);
         service.spec.task.reservations != task.spec.reservations
-            || service.spec.endpoint.ports != task.endpoint.ports
+            || service.ports() != task.endpoint.ports
             || service.replicas().is_some_and(is_surplus)
     })
 }

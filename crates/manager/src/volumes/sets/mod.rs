@@ -27,7 +27,6 @@ use self::{
     members::{Member, ServiceGroup},
 };
 use super::{directories, mounts, nodes::copy_on, users::tasks_using};
-use crate::projects::held;
 
 /// Returns `volume`, and the volumes on its home that tasks link to it, even indirectly.
 pub(crate) fn of_tasks<'a>(state: &'a State, volume: &'a Volume) -> VolumeSet<'a> {
@@ -106,7 +105,6 @@ fn of_service(state: &State, service: &Service) -> BTreeSet<String> {
 
     let named = Member::new(state, service).volumes(state).into_keys();
     named
-        .chain(held::stopped_mounts(&service.spec, "volume"))
         .chain(newest_anonymous(state, service))
         .chain(directories::of_service(state, service).map(|(volume, _)| volume.name.clone()))
         .filter(|name| state.volume(name).is_some_and(|v| v.body.must_exist()))

@@ -8,7 +8,6 @@ use std::{
 use rand::RngExt;
 use shoal_types::object::{
     Point, PointCause, PointSource, PointState, RestorePhase, RestoreProgress, SavedProject, Task,
-    kind,
 };
 
 use super::{disk::Data, project::STACK, world::World};
@@ -85,26 +84,26 @@ impl World {
     pub(super) fn is_mixed(&self) -> bool {
         self.state
             .restore_of(STACK)
-            .is_some_and(|restore| restore.is_mixed)
+            .is_some_and(|restore| restore.progress.is_mixed)
     }
 
     fn undo_point(&self) -> Option<&PointState> {
-        let id = self.state.restore_of(STACK)?.undo.as_ref()?;
+        let id = self.state.restore_of(STACK)?.progress.undo.as_ref()?;
         Some(&local::find(&self.state, STACK, id)?.body)
     }
 
     /// Takes the leader's next step, or sometimes cancels the restore.
     pub(super) fn advance_project_restore(&mut self) {
-        let record = self.state.get_by_name::<kind::ProjectRestore>(STACK);
-        let Some(record) = record.filter(|own| own.body.progress.is_active()).cloned() else {
+        let record = self.state.restore_of(STACK);
+        let Some(record) = record.filter(|own| own.progress.is_active()).cloned() else {
             return;
         };
 
         let now = self.now().wall;
         let changes = if self.happens(0.01) {
-            points::restore::abort(&self.state, &record, "cancelled".to_owned(), now)
+            points::restore::abort(&self.state, STACK, &record, "cancelled".to_owned(), now)
         } else {
-            points::restore::advance(&self.state, &record, now, &mut self.rng)
+            points::restore::advance(&self.state, STACK, &record, now, &mut self.rng)
         };
         if changes.is_empty() || self.happens(0.3) {
             return;
@@ -112,11 +111,11 @@ impl World {
         assert!(self.commit(changes));
 
         match (
-            record.body.progress.phase,
-            self.state.restore_of(STACK).unwrap().phase,
+            record.progress.phase,
+            self.state.restore_of(STACK).unwrap().progress.phase,
         ) {
             (RestorePhase::Stopping, RestorePhase::Installing) => {
-                self.expect_restored_data(&record.body.progress);
+                self.expect_restored_data(&record.progress);
             }
             (RestorePhase::Installing, RestorePhase::Ended) => self.check_undo_point(),
             _ => {}

@@ -373,7 +373,7 @@ pub(crate) fn intruder(view: &View<'_>, new: &ServiceSpec) -> Option<Hazard> {
             .any(|other| other.path() == place.path())
     };
     view.storage.written(new).iter().find_map(|place| {
-        let owner = view.foreign().find(|other| has_same_image(other, new) && concurrent_tasks(other) > 0 && writes(other, place))?;
+        let owner = view.foreign_running().find(|other| has_same_image(other, new) && concurrent_tasks(other) > 0 && writes(other, place))?;
         if view.before.iter().any(|old| writes(old, place)) || !view.is_versioned_store(new) {
             return None;
         }

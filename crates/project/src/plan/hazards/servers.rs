@@ -30,14 +30,15 @@ pub(crate) fn second(view: &View<'_>, new: &ServiceSpec) -> Option<Hazard> {
     let before = view
         .all_services
         .iter()
+        .filter(|service| !service.is_held())
         .map(|service| servers(&service.spec));
-    let after = view.after.iter().chain(view.foreign());
+    let after = view.after.iter().chain(view.foreign_running());
     let count = after.map(servers).fold(0, u64::saturating_add);
     if servers(new) == 0 || count <= before.fold(0, u64::saturating_add).max(1) {
         return None;
     }
 
-    let text = match view.foreign().find(|other| servers(other) > 0) {
+    let text = match view.foreign_running().find(|other| servers(other) > 0) {
         Some(other) => format!(
             "{} would write to {place} beside {} of another stack, which corrupts a database. Give it its own volume",
             new.name, other.name

@@ -68,7 +68,9 @@ impl<'a> View<'a> {
             }
             let new = step.write()?;
             new.old.as_ref().filter(|old| {
-                old.spec.mode != new.spec.mode || starts_tasks(new, &survey.existing.networks)
+                matches!(step, Step::Hold(..))
+                    || old.spec.mode != new.spec.mode
+                    || starts_tasks(new, &survey.existing.networks)
             })
         });
         // Without the files, the last deployment shows which services are clients.
@@ -102,6 +104,14 @@ impl<'a> View<'a> {
         all.filter(move |spec| {
             !is_own_step(spec) && self.before.iter().all(|own| own.name != spec.name)
         })
+    }
+
+    /// Like [`Self::foreign`], without the services that are held.
+    pub fn foreign_running(&self) -> impl Iterator<Item = &ServiceSpec> {
+        let held = self.all_services.iter().filter(|own| own.is_held());
+        let held: BTreeSet<_> = held.map(|own| &own.spec.name).collect();
+        self.foreign()
+            .filter(move |spec| !held.contains(&spec.name))
     }
 
     pub fn new(services: &[Service], plan: &Plan, history: &'a History) -> Self {

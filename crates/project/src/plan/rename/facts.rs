@@ -9,14 +9,16 @@ use shoal_api_types::{
 use shoal_compose::{Project, variables::uses::environment};
 use shoal_types::{
     anonymous::{inherited_prefix, service_prefix},
-    object::{is_deployment_config, project::RenamePhase as Phase},
+    object::{
+        is_deployment_config,
+        project::{Hold, LeftData, RenamePhase as Phase, Renaming},
+    },
     spec::stack_of,
 };
 
 use super::names::{Names, SLOT};
 use crate::model::{
     existing::Existing,
-    held::{self, Hold},
     spec::{self, has_stopped, mounts},
     stack::Stack,
     survey::Survey,
@@ -48,17 +50,23 @@ impl Side {
     /// Returns the services that have tasks or may get some. Updating the others would run them.
     pub fn lasting(&self) -> impl Iterator<Item = &Service> {
         self.existing.services.iter().filter(|service| {
-            Hold::of(&service.spec).is_some()
-                || !(service.spec.runs_when_updated() || has_stopped(service))
+            service.held.is_some() || !(service.spec.runs_when_updated() || has_stopped(service))
         })
     }
 
-    /// Returns how far each lasting service is in a rename between this name and `other`.
-    pub fn phases(&self, other: &str) -> Vec<Option<Phase>> {
-        let holds = self
-            .lasting()
-            .map(|service| Hold::of(&service.spec).filter(|hold| hold.other == other));
-        holds.map(|hold| Some(hold?.phase)).collect()
+    pub fn hold(&self) -> Option<&Hold> {
+        self.existing
+            .services
+            .iter()
+            .find_map(|own| own.hold.as_ref())
+    }
+
+    /// Returns how its data relates to that of `other`, if that project has taken over.
+    pub fn left_for(&self, other: &str) -> Option<LeftData> {
+        match self.hold()? {
+            Hold::Renamed { to, data } if to == other => Some(*data),
+            _ => None,
+        }
     }
 
     fn name_of(&self, key: &str, given: &str) -> String {
@@ -115,21 +123,27 @@ impl Facts {
             .retain(|service| !own.contains(&stack_of(&service.spec.labels)));
     }
 
-    /// Returns whether all old services have been told to stop.
-    fn is_stopped(&self) -> bool {
-        let phases = self.old.phases(&self.new.name);
-        !phases.is_empty() && phases.iter().all(|phase| *phase == Some(Phase::Replaced))
+    /// Returns the hold of both names in this `phase` of the rename.
+    pub(super) fn hold(&self, phase: Phase) -> Hold {
+        let (from, to) = (self.old.name.clone(), self.new.name.clone());
+        Hold::Renaming(Renaming { from, to, phase })
+    }
+
+    /// Returns the phase of `side`, if it takes part in this rename.
+    pub(super) fn phase(&self, side: &Side) -> Option<Phase> {
+        match side.hold()? {
+            Hold::Renaming(own) if own.from == self.old.name && own.to == self.new.name => {
+                Some(own.phase)
+            }
+            _ => None,
+        }
     }
 
     /// Returns whether the new services may have run, so that nothing may be copied again.
     pub fn is_copied(&self) -> bool {
-        let mut holds = self
-            .new
-            .existing
-            .services
-            .iter()
-            .map(|service| Hold::of(&service.spec));
-        self.is_stopped() && holds.any(|hold| hold.is_none_or(|hold| hold.phase == Phase::Copied))
+        let has_finished = self.old.left_for(&self.new.name) == Some(LeftData::Earlier)
+            && !self.new.existing.services.is_empty();
+        has_finished || self.phase(&self.new) == Some(Phase::Copied)
     }
 
     pub fn names(&self) -> Names {
@@ -154,13 +168,8 @@ impl Facts {
                 .collect(),
             ..Names::default()
         };
-        for spec in old
-            .existing
-            .services
-            .iter()
-            .map(|service| held::release(&service.spec))
-        {
-            let short = Layout::of(&Stack(&old.name), &[]).short_name(&spec);
+        for spec in old.existing.services.iter().map(|service| &service.spec) {
+            let short = Layout::of(&Stack(&old.name), &[]).short_name(spec);
             names
                 .services
                 .insert(spec.name.clone(), Stack(&new.name).scope(short));
@@ -168,7 +177,7 @@ impl Facts {
                 format!("{}-{short}-1", old.name),
                 format!("{}-{short}-1", new.name),
             );
-            let mounted = mounts(&spec).iter().filter(|mount| mount.kind == "volume");
+            let mounted = mounts(spec).iter().filter(|mount| mount.kind == "volume");
             names
                 .volumes
                 .extend(mounted.filter_map(|mount| pair(&volumes, &mount.source)));
@@ -301,13 +310,12 @@ impl Facts {
     /// Returns the reasons why the rename would lose something, each with its fix.
     pub(crate) fn obstacles(&self, names: &Names) -> BTreeSet<String> {
         let (old, new) = (&self.old, &self.new);
-        let phases = new.phases(&old.name);
-        if self.is_copied() && !phases.iter().flatten().any(|phase| phase.is_final()) {
+        if self.is_copied() {
             return BTreeSet::new();
         }
 
-        let is_begun =
-            !phases.is_empty() && phases.iter().all(|phase| *phase == Some(Phase::Copying));
+        let is_begun = self.phase(new) == Some(Phase::Copying);
+        let is_stopped = old.lasting().all(Service::is_held);
         let has_objects = !(new.existing.services.is_empty()
             && new.existing.secrets.is_empty()
             && new.existing.configs.is_empty()
@@ -320,12 +328,14 @@ impl Facts {
         let has_volumes = targets.any(|name| self.has_volume(&name));
 
         let mut found = BTreeSet::new();
-        if new.phases(&self.old.name).contains(&Some(Phase::Replaced)) {
+        if new.left_for(&old.name) == Some(LeftData::Later)
+            || self.phase(new) == Some(Phase::Undoing)
+        {
             found.insert(format!(
                 "{0} already has the data from before an undo, and may have the only copy of some writes: continue with it by shoal project -p {0} rename --undo {1}, or give those up with shoal project -p {0} rm --volumes",
                 new.name, self.old.name
             ));
-        } else if (has_objects && !is_begun) || (has_volumes && !(is_begun && self.is_stopped())) {
+        } else if (has_objects && !is_begun) || (has_volumes && !(is_begun && is_stopped)) {
             found.insert(format!(
                 "{0} already has services, volumes, secrets or variables: choose another name, or delete them with shoal project -p {0} rm --volumes",
                 new.name
@@ -419,17 +429,24 @@ impl Facts {
 
     fn check_services(&self, names: &Names, found: &mut BTreeSet<String>) {
         let old = &self.old;
+        let continues = self.phase(old).is_some()
+            || old
+                .left_for(&self.new.name)
+                .is_some_and(|data| data != LeftData::Incomplete);
+        if let Some(other) = old
+            .hold()
+            .and_then(|hold| hold.partner(&old.name))
+            .filter(|_| !continues)
+        {
+            found.insert(format!(
+                "{} is part of a rename with {other}: finish or undo that first",
+                old.name
+            ));
+        }
+
         for service in &old.existing.services {
-            let (spec, name) = (held::release(&service.spec), &service.spec.name);
-            if let Some(hold) = Hold::of(&service.spec)
-                .filter(|hold| hold.other != self.new.name || hold.phase != Phase::Replaced)
-            {
-                found.insert(format!(
-                    "{} is part of a rename with {}: finish or undo that first",
-                    old.name, hold.other
-                ));
-            }
-            for source in mounts(&spec).iter().map(|mount| &mount.source) {
+            let (spec, name) = (&service.spec, &service.spec.name);
+            for source in mounts(spec).iter().map(|mount| &mount.source) {
                 let is_renamed = names.volumes.contains_key(source) || source.contains(".Service.");
                 if is_renamed && source.replacen(SLOT, "", 1).contains("{{") {
                     found.insert(format!("{name} mounts {source}, whose volumes cannot be listed: use no template except {SLOT}"));
@@ -456,14 +473,14 @@ impl Facts {
                         .any(|v| v.id == *id && v.pattern.is_empty())
             };
             let has_old_file = DataKind::ALL.into_iter().any(|kind| {
-                let mut files = spec::files(&spec, kind).iter();
+                let mut files = spec::files(spec, kind).iter();
                 files.any(|file| {
                     old.existing
                         .data(kind, file.source())
                         .is_some_and(|current| current.id != file.id())
                 })
             });
-            if has_old_file || !values(&spec).values().all(is_stored) {
+            if has_old_file || !values(spec).values().all(is_stored) {
                 found.insert(format!("{name} lacks the current value of a variable, secret or config: run shoal deploy first"));
             }
         }

@@ -10,7 +10,6 @@ use super::facts::Side;
 use crate::{
     model::{
         hazard::{Hazard, Kind},
-        held::Hold,
         places::Storage,
     },
     plan::hazards::data::displaced_paths,
@@ -34,7 +33,7 @@ pub(crate) fn hazards(
 
     let mut found = Vec::new();
     // An interrupted rename has already checked the services that it holds.
-    for service in old.lasting().filter(|own| Hold::of(&own.spec).is_none()) {
+    for service in old.lasting().filter(|own| !own.is_held()) {
         let is_running = tasks
             .iter()
             .any(|task| task.service_id == service.id && task.status.state == TaskState::Running);

@@ -6,7 +6,7 @@ use shoal_api_types::{
     wire::{Map, NetworkCreate, ServiceSpec},
 };
 use shoal_compose::variables::{Uses, find};
-use shoal_types::object::project::RenamePhase as Phase;
+use shoal_types::object::project::{Hold, LeftData, RenamePhase as Phase};
 
 use super::{
     facts::{Facts, Side},
@@ -16,7 +16,6 @@ use crate::{
     error::{Error, Result},
     model::{
         desired::DesiredService,
-        held::{self, Cause, Hold},
         pre_start,
         stack::NAMESPACE,
         step::{Plan, Step, Submission},
@@ -30,8 +29,10 @@ pub(crate) enum Stage {
     Claim,
     StopOld,
     Copy,
-    /// Gives the new services their specs. From here on, nothing is copied again.
+    /// Gives the new services their specs.
     Complete,
+    /// From here on, nothing is copied again.
+    Confirm,
     StartNew,
     StopNew,
     StartOld,
@@ -42,13 +43,14 @@ impl Stage {
         if is_undo {
             &[Self::StopNew, Self::StartOld]
         } else if facts.is_copied() {
-            &[Self::Complete, Self::StartNew]
+            &[Self::StartNew]
         } else {
             &[
                 Self::Claim,
                 Self::StopOld,
                 Self::Copy,
                 Self::Complete,
+                Self::Confirm,
                 Self::StartNew,
             ]
         }
@@ -67,11 +69,12 @@ impl Stage {
         };
         Ok(Plan::from(match self {
             Self::Claim => claim(facts, &names),
-            Self::StopOld => stop(&facts.old, |phase| Cause::Rename(&facts.new.name, phase)),
+            Self::StopOld => stop(&facts.old, &facts.hold(Phase::Copying)),
             Self::Copy => copy(facts, &names)?,
             Self::Complete => complete_all(facts, &names),
+            Self::Confirm => confirm(facts),
             Self::StartNew => start(&facts.new),
-            Self::StopNew => stop(&facts.new, |phase| Cause::Undo(&facts.old.name, phase)),
+            Self::StopNew => stop_new(facts),
             Self::StartOld => start(&facts.old),
         }))
     }
@@ -87,31 +90,35 @@ fn claim(facts: &Facts, names: &Names) -> Vec<Step> {
         };
         old.spec.image().clone_into(&mut spec.container_mut().image);
 
-        let cause = Cause::Rename(&facts.old.name, Phase::Copying);
         facts
             .new
             .existing
             .service(&spec.name)
             .is_none()
-            .then(|| Step::hold(None, held::hold(&spec, cause)))
+            .then(|| Step::hold(None, spec, facts.hold(Phase::Copying)))
     });
     steps.collect()
 }
 
 /// Holds the services in favour of the other project, and waits until no task can write.
-fn stop<'a>(side: &Side, cause: impl Fn(Phase) -> Cause<'a>) -> Vec<Step> {
+fn stop(side: &Side, hold: &Hold) -> Vec<Step> {
     let specs = in_order(side.lasting().map(|service| service.spec.clone()));
-    let holds = specs.rev().map(|spec| {
-        let phase = match Hold::of(&spec).map(|hold| hold.phase) {
-            Some(Phase::Copying | Phase::Cancelled) => Phase::Cancelled,
-            _ => Phase::Replaced,
-        };
-        Step::hold(
-            side.existing.service(&spec.name),
-            held::hold(&spec, cause(phase)),
-        )
-    });
+    let holds = specs
+        .rev()
+        .map(|spec| Step::hold(side.existing.service(&spec.name), spec, hold.clone()));
     holds.chain([Step::AwaitNoTasks]).collect()
+}
+
+fn stop_new(facts: &Facts) -> Vec<Step> {
+    // An earlier run has finished the undo, and was interrupted while it waited.
+    if facts.new.left_for(&facts.old.name).is_some() {
+        return vec![Step::AwaitNoTasks];
+    }
+    let phase = match facts.phase(&facts.new) {
+        Some(Phase::Copying | Phase::Cancelling) => Phase::Cancelling,
+        Some(Phase::Copied | Phase::Undoing) | None => Phase::Undoing,
+    };
+    stop(&facts.new, &facts.hold(phase))
 }
 
 fn copy(facts: &Facts, names: &Names) -> Result<Vec<Step>> {
@@ -147,24 +154,25 @@ fn copy(facts: &Facts, names: &Names) -> Result<Vec<Step>> {
 
 fn complete_all(facts: &Facts, names: &Names) -> Vec<Step> {
     let steps = facts.old.lasting().filter_map(|old| {
-        let spec = complete(&held::release(&old.spec), facts, names);
+        let spec = complete(&old.spec, facts, names);
         let new = facts.new.existing.service(&spec.name)?;
-        let cause = Cause::Rename(&facts.old.name, Phase::Copied);
-        (Hold::of(&new.spec)?.phase == Phase::Copying)
-            .then(|| Step::hold(Some(new), held::hold(&spec, cause)))
+        Some(Step::hold(Some(new), spec, facts.hold(Phase::Copying)))
     });
     steps.collect()
 }
 
+/// The phase belongs to the two projects, so the hold of any one service changes it.
+fn confirm(facts: &Facts) -> Vec<Step> {
+    let first = facts.new.existing.services.iter().take(1);
+    let steps = first.map(|new| Step::hold(Some(new), new.spec.clone(), facts.hold(Phase::Copied)));
+    steps.collect()
+}
+
 fn start(side: &Side) -> Vec<Step> {
-    let specs = side
-        .existing
-        .services
-        .iter()
-        .map(|service| held::release(&service.spec));
+    let specs = side.existing.services.iter().map(|own| own.spec.clone());
     let steps = in_order(specs).filter_map(|spec| {
         let old = side.existing.service(&spec.name)?;
-        Hold::of(&old.spec).map(|_| Step::release(old, spec))
+        old.held.map(|_| Step::release(old, spec))
     });
     steps.collect()
 }
@@ -216,10 +224,12 @@ pub(crate) fn in_order(
 /// Describes an undo. Fails if there was no rename.
 pub(crate) fn plan_undo(facts: &Facts) -> Result<Vec<String>> {
     let (old, new) = (&facts.old.name, &facts.new.name);
-    let is_begun = facts.old.phases(new).contains(&Some(Phase::Replaced))
-        || facts.new.phases(old).iter().any(Option::is_some);
-    let is_incomplete = |phase: &Phase| *phase != Phase::Replaced;
-    if !is_begun || facts.old.phases(new).iter().flatten().any(is_incomplete) {
+    let (left, phase) = (facts.old.left_for(new), facts.phase(&facts.new));
+    let is_begun = left.is_some_and(|data| data != LeftData::Incomplete)
+        || phase.is_some()
+        || facts.phase(&facts.old).is_some()
+        || facts.new.left_for(old).is_some();
+    if !is_begun {
         return Err(Error::message(format!(
             "{old} was not renamed to {new}: pass the former name with --project-name"
         )));
@@ -229,8 +239,10 @@ pub(crate) fn plan_undo(facts: &Facts) -> Result<Vec<String>> {
         format!("Stop all services of {new}"),
         format!("Start the services of {old}"),
     ];
-    // The services of an interrupted undo are already replaced.
-    if facts.is_copied() || facts.new.phases(old).contains(&Some(Phase::Replaced)) {
+    let has_run = (left.is_some() && !facts.new.existing.services.is_empty())
+        || matches!(phase, Some(Phase::Copied | Phase::Undoing))
+        || facts.new.left_for(old) == Some(LeftData::Later);
+    if has_run {
         lines.push(format!("WARNING: {old} lacks everything that {new} has written. That stays in the volumes of {new}"));
         lines.push(format!(
             "To continue with that data instead: shoal project -p {new} rename --undo {old}"

@@ -1,10 +1,10 @@
 use serde_json::json;
 use shoal_api_types::wire::Service;
 use shoal_compose::{Sources, load_project};
-use shoal_types::object::project::RenamePhase as Phase;
+use shoal_types::object::project::{Held, Hold, LeftData, RenamePhase as Phase};
 
 use super::facts::Facts;
-use crate::{model::held, tests::typed};
+use crate::tests::typed;
 
 fn facts(files: &str) -> Facts {
     let directory = tempfile::tempdir().unwrap();
@@ -22,18 +22,13 @@ fn facts(files: &str) -> Facts {
     facts
 }
 
-fn service(stack: &str, phase: Option<Phase>) -> Service {
+fn service(stack: &str, hold: Option<&Hold>) -> Service {
     let mut service: Service = typed(json!({"Spec": {
         "Name": format!("{stack}_db"),
         "Mode": {"Replicated": {"Replicas": 1}},
         "TaskTemplate": {"ContainerSpec": {"Mounts": [{"Type": "volume", "Source": "a_data"}]}},
     }}));
-    if let Some(phase) = phase {
-        service.spec = held::hold(
-            &service.spec,
-            held::Cause::Rename(if stack == "a" { "b" } else { "a" }, phase),
-        );
-    }
+    (service.held, service.hold) = (hold.map(|_| Held::Withdrawn), hold.cloned());
     service
 }
 
@@ -81,14 +76,23 @@ fn what_cannot_be_carried_is_refused() {
 
 #[test]
 fn a_copy_is_used_only_if_the_old_project_has_not_run_since() {
-    let stopped = Some(Phase::Replaced);
+    let [copying, copied, cancelling] =
+        [Phase::Copying, Phase::Copied, Phase::Cancelling].map(|phase| facts("").hold(phase));
+    let renamed = |to: &str, data| Hold::Renamed {
+        to: to.to_owned(),
+        data,
+    };
+    let (finished, undone) = (
+        renamed("b", LeftData::Earlier),
+        renamed("a", LeftData::Later),
+    );
     for (old, new, continues) in [
-        (stopped, Some(Phase::Copying), true),
-        (stopped, Some(Phase::Copied), true),
-        (stopped, None, true),
-        (stopped, Some(Phase::Cancelled), false),
-        (None, Some(Phase::Copying), false),
-        (None, stopped, false),
+        (Some(&copying), Some(&copying), true),
+        (Some(&copied), Some(&copied), true),
+        (Some(&finished), None, true),
+        (Some(&cancelling), Some(&cancelling), false),
+        (None, Some(&copying), false),
+        (None, Some(&undone), false),
         (None, None, false),
     ] {
         let mut facts = facts("");

@@ -101,7 +101,7 @@ impl Mapping<'_> {
                 Step::Variables(_)
                 | Step::Revert { .. }
                 | Step::Edit(..)
-                | Step::Hold(_)
+                | Step::Hold(..)
                 | Step::Release(_)
                 | Step::AwaitSurplus { .. }
                 | Step::AwaitNoTasks

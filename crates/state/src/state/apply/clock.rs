@@ -114,6 +114,9 @@ fn edit_meta(meta: &mut Meta, edit: Edit<'_>) {
 
 fn edit_named(object: &mut AnyNamed, edit: Edit<'_>) {
     edit_meta(object.meta_mut(), edit);
+    if let AnyNamed::Project(project) = object {
+        Arc::make_mut(project).body.times_mut().for_each(&mut *edit);
+    }
     if let AnyNamed::Volume(volume) = object {
         let volume = Arc::make_mut(volume);
         edit(&mut volume.body.since);

@@ -35,6 +35,7 @@ pub(super) fn update(
     // Keep the stored revocations and feature level. They change without a new version, so the update may contain stale copies.
     after.trust.revoked.clone_from(&before.trust.revoked);
     after.extensions.feature_level = before.extensions.feature_level;
+    after.extensions.stores_projects = before.extensions.stores_projects;
     after.extensions.clock_set_back = before.extensions.clock_set_back;
     tx.set(ObjectChange::cluster(Some(before), Some(Arc::new(after))));
     Ok(())

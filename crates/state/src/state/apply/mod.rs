@@ -2,9 +2,11 @@
 
 mod clock;
 mod cluster;
+mod hold;
 mod named;
 mod network;
 mod node;
+mod project;
 mod run;
 mod service;
 mod task;
@@ -45,6 +47,10 @@ impl State {
 }
 
 fn apply_change(tx: &mut Transaction<'_>, change: &Change) -> Result<(), Rejection> {
+    if change.concerns_project() && !tx.stores_projects() {
+        cluster::update_status(tx, |cluster| cluster.extensions.stores_projects = true);
+    }
+
     match change {
         Change::CreateCluster(cluster) => cluster::create(tx, cluster)?,
         Change::UpdateCluster { version, cluster } => cluster::update(tx, *version, cluster)?,
@@ -105,6 +111,20 @@ fn apply_change(tx: &mut Transaction<'_>, change: &Change) -> Result<(), Rejecti
             service::set_registry_auth(tx, *id, *version, auth)?;
         }
         Change::RemoveService { id } => service::remove(tx, *id)?,
+
+        Change::EditProject {
+            name,
+            version,
+            fields,
+        } => project::edit(tx, name, *version, fields)?,
+        Change::SetServiceHeld { id, held } => hold::set(tx, *id, *held)?,
+        Change::MigrateService {
+            id,
+            version,
+            spec,
+            previous,
+            held,
+        } => hold::migrate(tx, *id, *version, spec, previous.as_deref(), *held)?,
 
         Change::CreateTask(task) => task::create(tx, task)?,
         Change::AllocateTask { id, attachments } => task::allocate(tx, *id, attachments)?,

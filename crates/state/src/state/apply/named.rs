@@ -6,7 +6,7 @@ use shoal_types::{
 };
 
 use super::transaction::Transaction;
-use crate::{ObjectChange, Rejection, State, rejection::check_version};
+use crate::{ObjectChange, Rejection, State, migrate, rejection::check_version};
 
 pub(super) fn create(tx: &mut Transaction<'_>, mut object: AnyNamed) -> Result<(), Rejection> {
     if tx.named.contains_key(&(object.kind(), object.id())) {
@@ -67,29 +67,11 @@ pub(super) fn remove(tx: &mut Transaction<'_>, kind: Kind, id: ObjectId) -> Resu
             user: service.spec.name.clone(),
         });
     }
-    if let AnyNamed::StackRecord(record) = &object {
-        note_missed_removal(tx, record);
+    if let Some(removal) = migrate::removal_in(&object) {
+        super::project::note_missed_removal(tx, object.name(), &removal);
     }
     tx.set(ObjectChange::named(Some(object), None));
     Ok(())
-}
-
-/// Records on each node that has not deleted the stack's data that its logs are outdated.
-fn note_missed_removal(tx: &mut Transaction<'_>, record: &shoal_types::object::StackRecord) {
-    const MAX_PER_NODE: usize = 1000;
-
-    let removal = record.body.removal.iter();
-    for id in removal.flat_map(|removal| removal.pending.keys()) {
-        // It fails only for a node that was removed.
-        let _ = super::node::update(tx, *id, |node| {
-            let missed = &mut node.extensions.missed_removals;
-            missed.insert(record.name.clone(), record.meta.created_at);
-            if missed.len() > MAX_PER_NODE {
-                let oldest = missed.values().min().copied();
-                missed.retain(|_, at| Some(*at) > oldest);
-            }
-        });
-    }
 }
 
 pub(super) fn use_lease(

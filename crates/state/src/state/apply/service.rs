@@ -5,11 +5,11 @@ use std::{mem, sync::Arc};
 use shoal_types::{
     ServiceId, Shared, Version,
     image::repository_of,
-    object::{Endpoint, Kind, PreviousSpec, RunStep, Service, UpdateStatus},
-    spec::{MountKind, PortConfig, PublishMode, ServiceSpec, TaskRoute, TaskSpec},
+    object::{Endpoint, Kind, PreviousSpec, RunStep, Service, UpdateStatus, project::Hold},
+    spec::{MountKind, PortConfig, PublishMode, ServiceSpec, TaskRoute, TaskSpec, stack_of},
 };
 
-use super::{run, transaction::Transaction};
+use super::{project, run, transaction::Transaction};
 use crate::{AddressOwner, ObjectChange, Rejection, State, rejection::check_version};
 
 pub(super) fn create(
@@ -21,7 +21,6 @@ pub(super) fn create(
     if tx.service(&id).is_some() {
         return Err(Rejection::exists(Kind::Service, id));
     }
-    check_spec(tx, id, spec)?;
     let endpoint = endpoint.filter(|endpoint| check_endpoint(tx, id, endpoint).is_ok());
     let mut service = Service {
         id,
@@ -34,6 +33,7 @@ pub(super) fn create(
         err: String::new(),
         extensions: Default::default(),
     };
+    check_spec(tx, &service, spec)?;
     run::follow_spec(&mut service, None, tx.now());
     tx.set(ObjectChange::service(None, Some(Arc::new(service))));
     Ok(())
@@ -43,9 +43,16 @@ pub(super) fn import(tx: &mut Transaction<'_>, service: &Service) -> Result<(), 
     if tx.service(&service.id).is_some() {
         return Err(Rejection::exists(Kind::Service, service.id));
     }
-    check_spec(tx, service.id, &service.spec)?;
+    check_spec(tx, service, &service.spec)?;
     if let Some(endpoint) = &service.endpoint {
         check_endpoint(tx, service.id, endpoint)?;
+    }
+
+    if let Some(stack) = stack_of(&service.spec.labels)
+        && service.is_held()
+        && project::stored_hold(tx, stack).is_none()
+    {
+        project::set_hold(tx, stack, Some(Hold::Stopped));
     }
 
     let mut service = service.clone();
@@ -92,7 +99,7 @@ fn replace_spec(
     spec_version: Version,
     status: Option<UpdateStatus>,
 ) -> Result<(), Rejection> {
-    check_spec(tx, before.id, &spec)?;
+    check_spec(tx, &before, &spec)?;
     let (schedule, now) = (before.spec.extensions.schedule.clone(), tx.now());
     update_task_routes(tx, before.id, &spec);
     update(tx, before, |service| {
@@ -106,6 +113,8 @@ fn replace_spec(
             spec: Box::new(mem::replace(&mut service.spec, spec)),
             version: mem::replace(&mut service.spec_version, spec_version),
         });
+        // The first spec of a rename's new service lacks the mounts, so it must never run.
+        service.previous = service.previous.take().filter(|_| service.is_published());
         service.update = status;
         run::follow_spec(service, schedule.as_ref(), now);
     });
@@ -262,7 +271,10 @@ pub(super) fn step_runs(
 
 pub(super) fn remove(tx: &mut Transaction<'_>, id: ServiceId) -> Result<(), Rejection> {
     let service = tx.existing_service(id)?.clone();
-    tx.set(ObjectChange::service(Some(service), None));
+    tx.set(ObjectChange::service(Some(service.clone()), None));
+    if let Some(stack) = stack_of(&service.spec.labels) {
+        project::settle(tx, stack);
+    }
     Ok(())
 }
 
@@ -273,8 +285,13 @@ fn update(tx: &mut Transaction<'_>, before: Arc<Service>, edit: impl FnOnce(&mut
     tx.set(ObjectChange::service(Some(before), Some(Arc::new(after))));
 }
 
-/// Checks that no other service has the name, the ports or the hosts of `spec`, and that the objects it refers to exist.
-fn check_spec(state: &State, id: ServiceId, spec: &ServiceSpec) -> Result<(), Rejection> {
+/// Checks that `service` can have `spec`: no other service has its name, ports or hosts, and the objects it refers to exist.
+pub(super) fn check_spec(
+    state: &State,
+    service: &Service,
+    spec: &ServiceSpec,
+) -> Result<(), Rejection> {
+    let id = service.id;
     if state.service_named(&spec.name).is_some_and(|s| s.id != id) {
         return Err(Rejection::name_taken(Kind::Service, &spec.name));
     }
@@ -283,6 +300,9 @@ fn check_spec(state: &State, id: ServiceId, spec: &ServiceSpec) -> Result<(), Re
         return Err(Rejection::not_found(Kind::Network, missing.network));
     }
     state.check_references(spec)?;
+    if !service.is_published() {
+        return Ok(());
+    }
     state.check_routes(Some(id), spec)?;
     check_ports(state, id, &spec.endpoint.ports)
 }

@@ -1,5 +1,7 @@
 //! A command in progress, with the changes that are needed to undo it.
 
+use std::collections::BTreeSet;
+
 use shoal_types::{Timestamp, object::Meta};
 
 use crate::{ObjectChange, State};
@@ -9,6 +11,7 @@ pub(super) struct Transaction<'a> {
     state: &'a mut State,
     changes: Vec<ObjectChange>,
     started_at: Timestamp,
+    pub(super) edited_projects: BTreeSet<String>,
 }
 
 impl std::ops::Deref for Transaction<'_> {
@@ -28,6 +31,7 @@ impl<'a> Transaction<'a> {
             state,
             changes,
             started_at,
+            edited_projects: BTreeSet::new(),
         }
     }
 

@@ -8,7 +8,7 @@ use std::{
 use shoal_engine::clock::now;
 use shoal_manager::{
     BackupHealth, BackupStatus, backup_status,
-    projects::{activity, deployments},
+    projects::{activity, deployments, follow},
 };
 use shoal_types::{
     Timestamp,
@@ -24,12 +24,8 @@ const RECENT: usize = 5;
 /// Returns the selected projects that follow a repository.
 pub(super) fn followed<'a>(scope: &Scope<'a>) -> impl Iterator<Item = &'a str> {
     let selection = scope.selection;
-    let records = scope
-        .state
-        .list::<kind::Follow>()
-        .filter(|own| own.body.following.git.is_some());
-    records
-        .map(|own| own.name.as_str())
+    follow::all(scope.state)
+        .filter_map(|(name, own)| own.git.is_some().then_some(name))
         .filter(|name| selection.has_details && selection.includes_stack(Some(name)))
 }
 
@@ -47,7 +43,7 @@ fn urls(scope: &Scope<'_>, name: &str) -> Vec<String> {
     let routes = scope
         .state
         .services_in_stack(name)
-        .flat_map(|service| &service.spec.extensions.routes);
+        .flat_map(|service| service.routes());
     let sorted: BTreeSet<_> = routes
         .map(|route| (route.redirect.is_some(), route.url().len(), route.url()))
         .collect();
@@ -61,12 +57,10 @@ pub(super) fn add_details(
 ) {
     let (state, now) = (scope.state, now());
     let may_read = scope.selection.caller.grant().role >= AccessRole::Read;
-    let activities = activity::Activities::new(state);
 
     for row in &mut overview.stacks {
         row.urls = urls(scope, &row.name);
-        if let Some(activity) = activities
-            .of(&row.name, false)
+        if let Some(activity) = activity::all(state, &row.name, false)
             .iter()
             .find(|own| !matches!(own, Activity::Idle | Activity::Unfinished))
         {

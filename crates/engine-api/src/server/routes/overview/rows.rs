@@ -58,7 +58,7 @@ pub(super) fn service_row(scope: &Scope<'_>, summary: &Summary<'_>) -> wire::Ser
     let schedule = convert::job_status(service).schedule;
     let ports = service.endpoint.iter().flat_map(|endpoint| &endpoint.ports);
     let ports = ports.filter(|port| port.published > 0);
-    let has_routes = !spec.extensions.routes.is_empty();
+    let has_routes = !service.routes().is_empty();
     let rates = has_routes.then(|| scope.usage.requests(service.id));
     let mode = match spec.mode {
         ServiceMode::Replicated { .. } => "replicated",
@@ -92,7 +92,7 @@ pub(super) fn service_row(scope: &Scope<'_>, summary: &Summary<'_>) -> wire::Ser
         ports: ports
             .map(|port| format!("{}->{}/{}", port.published, port.target, port.protocol))
             .collect(),
-        urls: spec.extensions.routes.iter().map(Route::url).collect(),
+        urls: service.routes().iter().map(Route::url).collect(),
         used: summary.used,
         requests: rates.map(|rates| rates.requests),
         errors: rates.map(|rates| rates.errors),

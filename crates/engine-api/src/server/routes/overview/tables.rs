@@ -71,10 +71,12 @@ pub(super) fn overview(
 
 fn in_maintenance(scope: &Scope<'_>) -> Vec<wire::Maintenance> {
     let services = scope.services.iter();
-    let found =
-        services.filter_map(|summary| shoal_manager::maintenance_of(scope.state, summary.service));
-    let by_stack: BTreeMap<_, _> = found.map(|found| (&found.name, found)).collect();
-    by_stack.into_values().map(maintenance::show).collect()
+    let found = services.filter_map(|summary| {
+        let stack = shoal_types::spec::stack_of(&summary.service.spec.labels);
+        stack.zip(shoal_manager::maintenance_of(scope.state, summary.service))
+    });
+    let by_stack: BTreeMap<_, _> = found.collect();
+    by_stack.into_iter().map(maintenance::show).collect()
 }
 
 fn counts(scope: &Scope<'_>) -> wire::OverviewCounts {
@@ -90,7 +92,7 @@ fn counts(scope: &Scope<'_>) -> wire::OverviewCounts {
         ..wire::OverviewCounts::default()
     };
     for summary in &scope.services {
-        counts.routes += summary.service.spec.extensions.routes.len() as u64;
+        counts.routes += summary.service.routes().len() as u64;
         if scope.node.is_none() {
             let (running, desired) = summary.replicas();
             counts.running_tasks += running;
@@ -165,7 +167,7 @@ fn stacks(scope: &Scope<'_>, paging: &Paging) -> Page<wire::StackRow> {
         add(&mut row.used, summary.used);
         row.updated_at = row.updated_at.max(convert::updated(&summary.service.meta));
     }
-    for record in scope.state.list::<shoal_types::object::kind::StackRecord>() {
+    for record in scope.state.projects() {
         if let Some(row) = by_name.get_mut(record.name.as_str())
             && let Some(expiry) = &record.body.expiry
             && shoal_manager::projects::stacks::is_current(scope.state, record)
@@ -309,7 +311,7 @@ fn nodes(scope: &Scope<'_>, paging: &Paging) -> Page<wire::NodeRow> {
 fn routes(scope: &Scope<'_>, paging: &Paging) -> Page<wire::Route> {
     let (mut all, mut keys) = (Vec::new(), Vec::new());
     for summary in &scope.services {
-        for route in &summary.service.spec.extensions.routes {
+        for route in summary.service.routes() {
             all.push((summary.service, route));
             keys.push(SortKey {
                 condition: summary.condition,

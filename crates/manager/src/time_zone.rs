@@ -4,12 +4,12 @@ use jiff::{
     Timestamp,
     tz::{Offset, TimeZone},
 };
-use shoal_manager::State;
+use shoal_raft_store::State;
 use shoal_types::{format::FeatureLevel, spec::Zone};
 
 /// The previous release reads only POSIX rules. While a node runs it, a name therefore becomes a
 /// rule, so that a project with a scheduled job can still be deployed.
-pub(super) fn find(state: &State, name: &str) -> Option<Zone> {
+pub fn find(state: &State, name: &str) -> Option<Zone> {
     if state.supports(FeatureLevel::GUARDS) {
         return Zone::named(name);
     }

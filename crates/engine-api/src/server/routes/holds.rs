@@ -1,0 +1,69 @@
+//! Holds and releases the services of a project. See [`shoal_manager::projects::holds`].
+
+use axum::extract::Path;
+use http::{HeaderMap, header::USER_AGENT};
+use shoal_manager::{State, projects::holds::OnHold};
+use shoal_types::{
+    object::project::Hold,
+    release::{FLOOR, Release},
+};
+
+use super::volume_snapshots::storage;
+use crate::server::{
+    backend::Backend,
+    body::Json,
+    error::{ApiError, ApiResult},
+    find,
+    query::Query,
+};
+
+pub(crate) async fn hold(
+    backend: Backend,
+    Path(id): Path<String>,
+    Json(hold): Json<Hold>,
+) -> ApiResult<()> {
+    let control = storage(&backend)?;
+    let id = find::service(&*control.basis().await?, &id)?.id;
+    Ok(Box::pin(control.hold_service(id, &hold)).await?)
+}
+
+pub(crate) async fn release(backend: Backend, Path(id): Path<String>) -> ApiResult<()> {
+    let control = storage(&backend)?;
+    let id = find::service(&*control.basis().await?, &id)?.id;
+    Ok(Box::pin(control.release_service(id)).await?)
+}
+
+pub(super) fn of_creation(query: &Query) -> ApiResult<Option<Hold>> {
+    let text = Some(query.text("hold")).filter(|text| !text.is_empty());
+    let parsed = text.map(serde_json::from_str).transpose();
+    parsed.map_err(|error| ApiError::bad_request(format!("invalid hold: {error}")))
+}
+
+pub(super) fn of_update(query: &Query) -> ApiResult<OnHold> {
+    match query.text("hold") {
+        "" => Ok(OnHold::Unknown),
+        "keep" => Ok(OnHold::Keep),
+        "release" => Ok(OnHold::Release),
+        other => Err(ApiError::bad_request(format!(
+            "invalid hold {other:?}: expected keep or release"
+        ))),
+    }
+}
+
+/// Refuses the lease of a project with a hold to a client of the previous release. That client
+/// cannot see the hold, and would report a success although the services do not run.
+pub(super) fn check_client(state: &State, headers: &HeaderMap, stack: &str) -> ApiResult<()> {
+    let agent = headers.get(USER_AGENT).and_then(|own| own.to_str().ok());
+    let release = agent.and_then(|own| Release::parse(own.strip_prefix("shoal-cli/")?));
+    if release == Some(FLOOR)
+        && state
+            .project(stack)
+            .is_some_and(|own| own.body.hold.is_some())
+    {
+        return Err(ApiError::bad_request(format!(
+            "project {stack} is stopped, renamed or being migrated, which this client cannot handle: install Shoal {}",
+            env!("CARGO_PKG_VERSION")
+        )));
+    }
+    Ok(())
+}

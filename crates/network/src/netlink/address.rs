@@ -2,33 +2,31 @@
 
 use std::net::IpAddr;
 
-use super::{
-    Batch, KernelError, Socket,
-    ip::{family, octets, parse, width},
-    message::{NLM_F_CREATE, NLM_F_REPLACE},
+use libc::{IFA_ADDRESS, IFA_LOCAL, RTM_DELADDR, RTM_GETADDR, RTM_NEWADDR};
+use netlink_packet_core::{NLM_F_CREATE, NLM_F_REPLACE};
+use netlink_packet_route::address::{
+    AddressAttribute::{Address, Broadcast, Flags, Local},
+    AddressFlags, AddressHeader,
 };
 
-const RTM_NEWADDR: u16 = 20;
-const RTM_DELADDR: u16 = 21;
-const RTM_GETADDR: u16 = 22;
-const IFA_BROADCAST: u16 = 4;
-/// Disables duplicate address detection, so that the address is usable immediately.
-const IFA_F_NODAD: u32 = 2;
-const IFA_F_NOPREFIXROUTE: u32 = 0x200;
+use super::{
+    Batch, KernelError, Socket,
+    ip::{parse, width},
+};
 
 impl Batch {
     /// Adds an address without creating a route for its prefix. The prefix length is only informational.
     pub(crate) fn add_address(&mut self, index: u32, addr: impl Into<IpAddr>, prefix: u8) {
         let addr = addr.into();
-        self.address(index, addr, addr, prefix, IFA_F_NOPREFIXROUTE);
+        self.address(index, addr, addr, prefix, AddressFlags::NoPrefixRoute);
     }
 
     /// Adds an address on a shared link, with its broadcast address. The kernel adds the route to its subnet.
     pub(crate) fn add_link_address(&mut self, index: u32, addr: IpAddr, prefix: u8) {
-        self.address(index, addr, addr, prefix, 0);
+        self.address(index, addr, addr, prefix, AddressFlags::empty());
         if let IpAddr::V4(addr) = addr {
             let hosts = u32::MAX.checked_shr(prefix.into()).unwrap_or(0);
-            self.attr_be32(IFA_BROADCAST, addr.to_bits() | hosts);
+            self.put([Broadcast((addr.to_bits() | hosts).into())]);
         }
     }
 
@@ -36,23 +34,29 @@ impl Batch {
     /// addresses. For IPv6, the kernel picks the address that is most similar to the peer's.
     pub(crate) fn add_address_towards(&mut self, index: u32, addr: IpAddr, peer: IpAddr) {
         let peer = if addr.is_ipv4() { peer } else { addr };
-        self.address(index, addr, peer, width(addr), IFA_F_NOPREFIXROUTE);
+        self.address(index, addr, peer, width(addr), AddressFlags::NoPrefixRoute);
     }
 
-    fn address(&mut self, index: u32, addr: IpAddr, peer: IpAddr, prefix: u8, options: u32) {
+    fn address(
+        &mut self,
+        index: u32,
+        addr: IpAddr,
+        peer: IpAddr,
+        prefix: u8,
+        mut options: AddressFlags,
+    ) {
         let label = format!("address {addr}/{prefix}");
         let flags = NLM_F_CREATE | NLM_F_REPLACE;
-        let no_detection = if addr.is_ipv6() { IFA_F_NODAD } else { 0 };
-        self.message(label, RTM_NEWADDR, flags, &address(addr, index, prefix))
-            .attr(2, &octets(addr))
-            .attr(1, &octets(peer))
-            .attr_u32(8, options | no_detection);
+        // Without duplicate address detection, the address is usable immediately.
+        options.set(AddressFlags::NoDad, addr.is_ipv6());
+        self.request(label, RTM_NEWADDR, flags, header(addr, index, prefix))
+            .put([Local(addr), Address(peer), Flags(options)]);
     }
 
     pub(crate) fn delete_address(&mut self, index: u32, addr: IpAddr, prefix: u8) {
         let label = format!("delete address {addr}/{prefix}");
-        self.message(label, RTM_DELADDR, 0, &address(addr, index, prefix))
-            .attr(2, &octets(addr));
+        self.request(label, RTM_DELADDR, 0, header(addr, index, prefix))
+            .put([Local(addr)]);
     }
 }
 
@@ -67,18 +71,20 @@ impl Socket {
         Ok(answers
             .iter()
             .filter_map(|answer| {
-                let index = u32::from_ne_bytes(answer.payload.get(4..8)?.try_into().ok()?);
+                let header = AddressHeader::parse(&answer.payload).ok()?;
                 let attrs = answer.attrs(8);
-                let addr = attrs.get(2).or_else(|| attrs.get(1)).and_then(parse)?;
-                Some((index, addr, answer.payload[1]))
+                let addr = attrs.get(IFA_LOCAL).or_else(|| attrs.get(IFA_ADDRESS))?;
+                Some((header.index, parse(addr)?, header.prefix_len))
             })
             .filter(|(_, addr, _)| given(addr))
             .collect())
     }
 }
 
-fn address(addr: IpAddr, index: u32, prefix: u8) -> [u8; 8] {
-    let mut fixed = [family(addr), prefix, 0, 0, 0, 0, 0, 0];
-    fixed[4..].copy_from_slice(&index.to_ne_bytes());
-    fixed
+fn header(addr: IpAddr, index: u32, prefix: u8) -> AddressHeader {
+    let mut header = AddressHeader::default();
+    header.family = addr.into();
+    header.prefix_len = prefix;
+    header.index = index;
+    header
 }

@@ -1,29 +1,20 @@
 //! Linux bridges and their ports (`linux/if_link.h`).
 
-use std::os::fd::{AsRawFd, BorrowedFd};
+use std::os::fd::BorrowedFd;
+
+use libc::{IFLA_INFO_DATA, IFLA_INFO_SLAVE_DATA, IFLA_LINKINFO};
+use netlink_packet_route::link::{
+    InfoBridge, InfoBridgePort, InfoData, InfoKind, InfoPortData, InfoPortKind,
+    LinkAttribute::{self, Address, Controller, Group, IfAlias, IfName, Mtu},
+    LinkInfo,
+};
 
 use super::{
     Attrs, Batch,
-    message::{NLM_F_CREATE, NLM_F_EXCL, link_header},
+    link::{End, info, veth},
 };
 
-const RTM_NEWLINK: u16 = 16;
-const IFLA_ADDRESS: u16 = 1;
-const IFLA_IFNAME: u16 = 3;
-const IFLA_MTU: u16 = 4;
-pub(super) const IFLA_MASTER: u16 = 10;
-const IFLA_LINKINFO: u16 = 18;
-pub(super) const IFLA_IFALIAS: u16 = 20;
-pub(super) const IFLA_GROUP: u16 = 27;
-const IFLA_NET_NS_FD: u16 = 28;
-const IFLA_INFO_KIND: u16 = 1;
-const IFLA_INFO_DATA: u16 = 2;
-const IFLA_INFO_SLAVE_KIND: u16 = 4;
-const IFLA_INFO_SLAVE_DATA: u16 = 5;
-const VETH_INFO_PEER: u16 = 1;
-const IFLA_BR_MCAST_SNOOPING: u16 = 23;
 const IFLA_BR_NF_CALL_IPTABLES: u16 = 36;
-const IFLA_BR_NF_CALL_IP6TABLES: u16 = 37;
 const IFLA_BRPORT_MODE: u16 = 4;
 const IFLA_BRPORT_ISOLATED: u16 = 33;
 
@@ -37,88 +28,63 @@ pub(crate) struct PortFlags {
 
 impl Batch {
     /// Creates a bridge that is down. It floods multicast, so that discovery protocols work without an IGMP querier.
-    pub(crate) fn add_bridge(&mut self, (name, mac): (&str, [u8; 6]), group: u32) {
-        self.new_link(name)
-            .attr(IFLA_ADDRESS, &mac)
-            .attr_u32(IFLA_GROUP, group)
-            .bridge_options(|b| {
-                b.attr(IFLA_BR_MCAST_SNOOPING, &[0]);
-            });
+    pub(crate) fn add_bridge(&mut self, (name, mac): End<'_>, group: u32) {
+        self.new_link(format!("interface {name}"), None).put([
+            IfName(name.into()),
+            Address(mac.into()),
+            Group(group),
+            options(vec![InfoBridge::MulticastSnooping(false)]),
+        ]);
     }
 
     /// Creates a veth pair with one end on a bridge and the other in the namespace `peer`. Both ends are down.
     pub(crate) fn add_bridge_port(
         &mut self,
         (name, bridge): (&str, u32),
-        (peer_name, peer_mac): (&str, [u8; 6]),
+        there: End<'_>,
         peer: BorrowedFd<'_>,
         mtu: u32,
     ) {
-        self.new_link(name)
-            .attr_u32(IFLA_MTU, mtu)
-            .attr_u32(IFLA_MASTER, bridge);
-        self.nest(IFLA_LINKINFO, |b| {
-            b.attr_str(IFLA_INFO_KIND, "veth")
-                .nest(IFLA_INFO_DATA, |b| {
-                    b.nest_with(VETH_INFO_PEER, &link_header(0, 0, 0), |b| {
-                        b.attr_str(IFLA_IFNAME, peer_name)
-                            .attr_u32(IFLA_MTU, mtu)
-                            .attr(IFLA_NET_NS_FD, &peer.as_raw_fd().to_ne_bytes())
-                            .attr(IFLA_ADDRESS, &peer_mac);
-                    });
-                });
-        });
+        self.new_link(format!("interface {name}"), None).put([
+            IfName(name.into()),
+            Mtu(mtu),
+            Controller(bridge),
+            veth(there, peer, mtu),
+        ]);
     }
 
     pub(crate) fn set_alias(&mut self, index: u32, alias: &str) {
-        self.set("alias", index)
-            .attr(IFLA_IFALIAS, alias.as_bytes());
+        self.change_link("alias", index)
+            .put([IfAlias(alias.into())]);
     }
 
     pub(crate) fn set_master(&mut self, index: u32, bridge: u32) {
-        self.set("bridge", index).attr_u32(IFLA_MASTER, bridge);
+        self.change_link("bridge", index).put([Controller(bridge)]);
     }
 
     /// Sets whether the bridge uses `br_netfilter` even if that module's sysctls are off.
     pub(crate) fn set_bridge_netfilter(&mut self, index: u32, is_on: bool) {
-        self.set("br_netfilter", index).bridge_options(|b| {
-            b.attr(IFLA_BR_NF_CALL_IPTABLES, &[is_on.into()])
-                .attr(IFLA_BR_NF_CALL_IP6TABLES, &[is_on.into()]);
-        });
+        self.change_link("br_netfilter", index).put([options(vec![
+            InfoBridge::NfCallIpTables(is_on),
+            InfoBridge::NfCallIp6Tables(is_on),
+        ])]);
     }
 
     pub(crate) fn set_port_flags(&mut self, index: u32, flags: PortFlags) {
-        self.set("port flags", index).nest(IFLA_LINKINFO, |b| {
-            b.attr_str(IFLA_INFO_SLAVE_KIND, "bridge");
-            b.nest(IFLA_INFO_SLAVE_DATA, |b| {
-                b.attr(IFLA_BRPORT_MODE, &[flags.hairpin.into()])
-                    .attr(IFLA_BRPORT_ISOLATED, &[flags.isolated.into()]);
-            });
-        });
+        let port = vec![
+            LinkInfo::PortKind(InfoPortKind::Bridge),
+            LinkInfo::PortData(InfoPortData::BridgePort(vec![
+                InfoBridgePort::HairpinMode(flags.hairpin),
+                InfoBridgePort::Isolated(flags.isolated),
+            ])),
+        ];
+        self.change_link("port flags", index)
+            .put([LinkAttribute::LinkInfo(port)]);
     }
+}
 
-    fn new_link(&mut self, name: &str) -> &mut Self {
-        let flags = NLM_F_CREATE | NLM_F_EXCL;
-        self.message(
-            format!("interface {name}"),
-            RTM_NEWLINK,
-            flags,
-            &link_header(0, 0, 0),
-        )
-        .attr_str(IFLA_IFNAME, name)
-    }
-
-    fn set(&mut self, setting: &str, index: u32) -> &mut Self {
-        let label = format!("{setting} of interface {index}");
-        self.message(label, RTM_NEWLINK, 0, &link_header(index, 0, 0))
-    }
-
-    fn bridge_options(&mut self, options: impl FnOnce(&mut Self)) {
-        self.nest(IFLA_LINKINFO, |b| {
-            b.attr_str(IFLA_INFO_KIND, "bridge")
-                .nest(IFLA_INFO_DATA, options);
-        });
-    }
+fn options(options: Vec<InfoBridge>) -> LinkAttribute {
+    info(InfoKind::Bridge, InfoData::Bridge(options))
 }
 
 pub(super) fn parse_port(link: Attrs<'_>) -> PortFlags {

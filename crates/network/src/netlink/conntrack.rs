@@ -6,12 +6,12 @@ use std::{
     net::{IpAddr, Ipv4Addr},
 };
 
+use netlink_packet_core::{NLM_F_ACK, NLM_F_DUMP};
 use nix::errno::Errno;
 
 use super::{
     Batch, KernelError, Received, Socket,
     ip::{AF_INET, AF_INET6, family, octets, parse},
-    message::{NLM_F_ACK, NLM_F_DUMP},
     nft,
 };
 use crate::model::Protocol;

@@ -5,29 +5,30 @@ use std::{
     os::fd::{AsRawFd, BorrowedFd},
 };
 
+use libc::{
+    IFLA_ADDRESS, IFLA_AF_SPEC, IFLA_GROUP, IFLA_IFALIAS, IFLA_IFNAME, IFLA_INFO_DATA,
+    IFLA_INFO_KIND, IFLA_LINK, IFLA_LINK_NETNSID, IFLA_LINKINFO, IFLA_MASTER, IFLA_MTU,
+    RTM_DELLINK, RTM_GETLINK, RTM_GETNSID, RTM_NEWLINK,
+};
+use netlink_packet_core::{NLM_F_CREATE, NLM_F_DUMP, NLM_F_EXCL};
+use netlink_packet_route::{
+    link::{
+        AfSpecInet, AfSpecInet6, AfSpecUnspec, In6AddrGenMode, InetDevConfRequest, InfoData,
+        InfoKind, InfoVeth, InfoVxlan,
+        LinkAttribute::{self, Address, ExtMask, Group, IfName, Mtu, NetNsFd},
+        LinkExtMask, LinkFlags, LinkHeader, LinkInfo, LinkMessage,
+    },
+    nsid::NsIdAttribute,
+};
 use nix::errno::Errno;
 
 use super::{
     Attrs, Batch, KernelError, Received, Socket,
-    bridge::{self, IFLA_GROUP, IFLA_IFALIAS, IFLA_MASTER, PortFlags},
-    ip::{AF_INET, AF_INET6, octets, parse},
-    message::{NLM_F_CREATE, NLM_F_DUMP, NLM_F_EXCL, link_header},
+    bridge::{self, PortFlags},
+    ip::{AF_INET, parse},
 };
 
-const RTM_NEWLINK: u16 = 16;
-const RTM_DELLINK: u16 = 17;
-const RTM_GETLINK: u16 = 18;
-const RTM_GETNSID: u16 = 90;
-
-const IFLA_EXT_MASK: u16 = 29;
-/// Omits the statistics, which the kernel would have to sum over all CPUs.
-const RTEXT_FILTER_SKIP_STATS: u32 = 1 << 3;
-const IFF_UP: u32 = 1;
-const IPV4_DEVCONF_FORWARDING: u16 = 1;
 const IPV4_DEVCONF_RP_FILTER: u16 = 8;
-const IPV4_DEVCONF_ROUTE_LOCALNET: u16 = 26;
-const IFLA_INET6_ADDR_GEN_MODE: u16 = 8;
-const IN6_ADDR_GEN_MODE_NONE: u8 = 1;
 
 pub(crate) type Mac = [u8; 6];
 
@@ -91,44 +92,29 @@ impl Batch {
     pub(crate) fn add_veth(
         &mut self,
         (name, mac): End<'_>,
-        (peer_name, peer_mac): End<'_>,
+        there: End<'_>,
         peer: BorrowedFd<'_>,
         mtu: u32,
     ) {
-        let flags = NLM_F_CREATE | NLM_F_EXCL;
-        let label = format!("interface {name}");
-        self.message(label, RTM_NEWLINK, flags, &link_header(0, IFF_UP, IFF_UP))
-            .attr_str(3, name)
-            .attr_u32(4, mtu)
-            .attr(1, &mac);
-        self.nest(18, |b| {
-            b.attr_str(1, "veth").nest(2, |b| {
-                // Leave the peer down. Bringing it up in this message fails with `ENOTCONN`, because the two ends are not
-                // linked yet.
-                b.nest_with(1, &link_header(0, 0, 0), |b| {
-                    b.attr_str(3, peer_name)
-                        .attr_u32(4, mtu)
-                        .attr(28, &peer.as_raw_fd().to_ne_bytes())
-                        .attr(1, &peer_mac);
-                });
-            });
-        });
+        self.new_link(format!("interface {name}"), Some(true)).put([
+            IfName(name.into()),
+            Mtu(mtu),
+            Address(mac.into()),
+            veth(there, peer, mtu),
+        ]);
     }
 
     pub(crate) fn link_up(&mut self, index: u32, up: bool) {
-        let flags = if up { IFF_UP } else { 0 };
         let label = format!("interface {index}");
-        self.message(label, RTM_NEWLINK, 0, &link_header(index, flags, IFF_UP));
+        self.request(label, RTM_NEWLINK, 0, header(index, Some(up)));
     }
 
     pub(crate) fn set_group(&mut self, index: u32, group: u32) {
-        self.change_link(format!("set the group of interface {index}"), index)
-            .attr_u32(27, group);
+        self.change_link("group", index).put([Group(group)]);
     }
 
     pub(crate) fn rename(&mut self, index: u32, name: &str) {
-        self.change_link(format!("rename interface {index}"), index)
-            .attr_str(3, name);
+        self.change_link("name", index).put([IfName(name.into())]);
     }
 
     /// Creates a VXLAN interface in `namespace`, with the socket's namespace as its underlay. It starts down, so that it
@@ -140,108 +126,108 @@ impl Batch {
         namespace: BorrowedFd<'_>,
         mtu: u32,
     ) {
-        let flags = NLM_F_CREATE | NLM_F_EXCL;
         let label = format!("interface {name} with vni {}", vxlan.vni);
-        self.message(label, RTM_NEWLINK, flags, &link_header(0, 0, 0))
-            .attr_str(3, name)
-            .attr_u32(4, mtu)
-            .attr(28, &namespace.as_raw_fd().to_ne_bytes())
-            .attr(1, &mac);
-        self.nest(18, |b| {
-            b.attr_str(1, "vxlan").nest(2, |b| {
-                b.attr_u32(1, vxlan.vni)
-                    .attr(vxlan_local(vxlan.local), &octets(vxlan.local))
-                    .attr(7, &[0])
-                    .attr(15, &vxlan.port.to_be_bytes());
-            });
-        });
+        let options = vec![
+            InfoVxlan::Id(vxlan.vni),
+            vxlan_local(vxlan.local),
+            InfoVxlan::Learning(false),
+            InfoVxlan::Port(vxlan.port),
+        ];
+        self.new_link(label, None).put([
+            IfName(name.into()),
+            Mtu(mtu),
+            NetNsFd(namespace.as_raw_fd()),
+            Address(mac.into()),
+            info(InfoKind::Vxlan, InfoData::Vxlan(options)),
+        ]);
     }
 
     /// Creates a WireGuard interface in `namespace`, with the socket's namespace as its underlay. It starts down.
     pub(crate) fn add_wireguard(&mut self, name: &str, namespace: BorrowedFd<'_>) {
-        let flags = NLM_F_CREATE | NLM_F_EXCL;
-        let label = format!("interface {name}");
-        self.message(label, RTM_NEWLINK, flags, &link_header(0, 0, 0))
-            .attr_str(3, name)
-            .attr(28, &namespace.as_raw_fd().to_ne_bytes())
-            .nest(18, |b| {
-                b.attr_str(1, "wireguard");
-            });
+        self.new_link(format!("interface {name}"), None).put([
+            IfName(name.into()),
+            NetNsFd(namespace.as_raw_fd()),
+            LinkAttribute::LinkInfo(vec![LinkInfo::Kind(InfoKind::Wireguard)]),
+        ]);
     }
 
     /// Changes the source address of a VXLAN interface.
     pub(crate) fn set_vxlan_local(&mut self, index: u32, local: IpAddr) {
-        let label = format!("address {local} of interface {index}");
-        self.change_link(label, index).nest(18, |b| {
-            b.attr_str(1, "vxlan").nest(2, |b| {
-                b.attr(vxlan_local(local), &octets(local));
-            });
-        });
+        let options = InfoData::Vxlan(vec![vxlan_local(local)]);
+        self.change_link(&format!("address {local}"), index)
+            .put([info(InfoKind::Vxlan, options)]);
     }
 
     pub(crate) fn set_mac(&mut self, index: u32, mac: Mac) {
-        let label = format!("hardware address of interface {index}");
-        self.change_link(label, index).attr(1, &mac);
+        self.change_link("hardware address", index)
+            .put([Address(mac.into())]);
     }
 
     pub(crate) fn set_mtu(&mut self, index: u32, mtu: u32) {
-        let label = format!("mtu {mtu} of interface {index}");
-        self.change_link(label, index).attr_u32(4, mtu);
+        self.change_link(&format!("mtu {mtu}"), index)
+            .put([Mtu(mtu)]);
     }
 
     /// Disables automatic IPv6 addresses on the interface.
     pub(crate) fn no_generated_addresses(&mut self, index: u32) {
-        let label = format!("addresses of interface {index}");
-        self.change_link(label, index).nest(26, |b| {
-            b.nest(u16::from(AF_INET6), |b| {
-                b.attr(IFLA_INET6_ADDR_GEN_MODE, &[IN6_ADDR_GEN_MODE_NONE]);
-            });
-        });
+        let setting = AfSpecUnspec::Inet6(vec![AfSpecInet6::AddrGenMode(In6AddrGenMode::None)]);
+        self.change_link("addresses", index)
+            .put([LinkAttribute::AfSpecUnspec(vec![setting])]);
     }
 
     /// Lets 127.0.0.0/8 be routed over the interface (sysctl `route_localnet`).
     pub(crate) fn route_localnet(&mut self, index: u32) {
-        self.set_devconf(index, "route_localnet", IPV4_DEVCONF_ROUTE_LOCALNET, 1);
+        self.set_devconf(
+            index,
+            "route_localnet",
+            InetDevConfRequest::RouteLocalnet(1),
+        );
     }
 
     /// Sets reverse path filtering on the interface (sysctl `rp_filter`).
     pub(crate) fn rp_filter(&mut self, index: u32, value: u32) {
-        self.set_devconf(index, "rp_filter", IPV4_DEVCONF_RP_FILTER, value);
+        self.set_devconf(index, "rp_filter", InetDevConfRequest::RpFilter(value));
     }
 
     /// Sets whether packets that arrive on the interface can be forwarded (sysctl `forwarding`).
     pub(crate) fn forwarding(&mut self, index: u32, is_on: bool) {
-        self.set_devconf(index, "forwarding", IPV4_DEVCONF_FORWARDING, is_on.into());
+        let setting = InetDevConfRequest::Forwarding(is_on.into());
+        self.set_devconf(index, "forwarding", setting);
     }
 
-    fn change_link(&mut self, label: String, index: u32) -> &mut Self {
-        self.message(label, RTM_NEWLINK, 0, &link_header(index, 0, 0))
+    pub(super) fn new_link(&mut self, label: String, up: Option<bool>) -> &mut Self {
+        self.request(label, RTM_NEWLINK, NLM_F_CREATE | NLM_F_EXCL, header(0, up))
     }
 
-    fn set_devconf(&mut self, index: u32, name: &str, setting: u16, value: u32) {
-        let label = format!("{name} of interface {index}");
-        self.change_link(label, index).nest(26, |b| {
-            b.nest(u16::from(AF_INET), |b| {
-                b.nest(1, |b| {
-                    b.attr_u32(setting, value);
-                });
-            });
-        });
+    pub(super) fn change_link(&mut self, setting: &str, index: u32) -> &mut Self {
+        let label = format!("{setting} of interface {index}");
+        self.request(label, RTM_NEWLINK, 0, header(index, None))
+    }
+
+    fn set_devconf(&mut self, index: u32, name: &str, setting: InetDevConfRequest) {
+        let setting = AfSpecUnspec::Inet(vec![AfSpecInet::DevConfRequest(vec![setting])]);
+        self.change_link(name, index)
+            .put([LinkAttribute::AfSpecUnspec(vec![setting])]);
     }
 
     pub(crate) fn delete_link(&mut self, index: u32) {
         let label = format!("delete interface {index}");
-        self.message(label, RTM_DELLINK, 0, &link_header(index, 0, 0));
+        self.request(label, RTM_DELLINK, 0, header(index, None));
     }
 }
 
 impl Socket {
     pub(crate) fn links(&mut self) -> Result<Vec<Link>, KernelError> {
         let answers = self.query(|batch| {
-            let header = link_header(0, 0, 0);
+            // The kernel would have to sum the statistics over all CPUs.
             batch
-                .message("list of interfaces", RTM_GETLINK, NLM_F_DUMP, &header)
-                .attr_u32(IFLA_EXT_MASK, RTEXT_FILTER_SKIP_STATS);
+                .request(
+                    "list of interfaces",
+                    RTM_GETLINK,
+                    NLM_F_DUMP,
+                    header(0, None),
+                )
+                .put([ExtMask(LinkExtMask::SkipStats)]);
         })?;
         Ok(answers.iter().filter_map(parse_link).collect())
     }
@@ -249,13 +235,8 @@ impl Socket {
     pub(crate) fn link(&mut self, name: &str) -> Result<Option<Link>, KernelError> {
         let answers = self.query(|batch| {
             batch
-                .message(
-                    format!("interface {name}"),
-                    RTM_GETLINK,
-                    0,
-                    &link_header(0, 0, 0),
-                )
-                .attr_str(3, name);
+                .request(format!("interface {name}"), RTM_GETLINK, 0, header(0, None))
+                .put([IfName(name.into())]);
         });
         match answers {
             Ok(answers) => Ok(answers.first().and_then(parse_link)),
@@ -273,7 +254,7 @@ impl Socket {
     pub(crate) fn link_at(&mut self, index: u32) -> Result<Link, KernelError> {
         let label = || format!("interface {index}");
         let answers = self.query(|batch| {
-            batch.message(label(), RTM_GETLINK, 0, &link_header(index, 0, 0));
+            batch.request(label(), RTM_GETLINK, 0, header(index, None));
         })?;
         let missing = || KernelError::new(label(), &Errno::ENODEV.into());
         answers.first().and_then(parse_link).ok_or_else(missing)
@@ -301,11 +282,40 @@ impl Socket {
         let answers = self.query(|batch| {
             batch
                 .message("namespace id", RTM_GETNSID, 0, &[0; 4])
-                .attr(3, &namespace.as_raw_fd().to_ne_bytes());
+                .put([NsIdAttribute::Fd(namespace.as_raw_fd().cast_unsigned())]);
         })?;
         let id = answers.first().and_then(|answer| answer.attrs(4).array(1));
         Ok(id.map(i32::from_ne_bytes).filter(|id| *id >= 0))
     }
+}
+
+/// Returns the header of a request about an interface. `None` leaves it up or down as it is, and a
+/// new interface starts down.
+pub(super) fn header(index: u32, up: Option<bool>) -> LinkHeader {
+    let mut header = LinkHeader::default();
+    header.index = index;
+    header.flags.set(LinkFlags::Up, up == Some(true));
+    header.change_mask.set(LinkFlags::Up, up.is_some());
+    header
+}
+
+/// Returns the attribute that holds an interface's kind and the options of that kind.
+pub(super) fn info(kind: InfoKind, options: InfoData) -> LinkAttribute {
+    LinkAttribute::LinkInfo(vec![LinkInfo::Kind(kind), LinkInfo::Data(options)])
+}
+
+/// Returns the attribute that makes a new interface a veth pair, with the given other end.
+pub(super) fn veth((name, mac): End<'_>, namespace: BorrowedFd<'_>, mtu: u32) -> LinkAttribute {
+    // Leave the peer down. Bringing it up in this message fails with `ENOTCONN`, because the two
+    // ends are not linked yet.
+    let mut peer = LinkMessage::default();
+    peer.attributes = vec![
+        IfName(name.into()),
+        Mtu(mtu),
+        NetNsFd(namespace.as_raw_fd()),
+        Address(mac.into()),
+    ];
+    info(InfoKind::Veth, InfoData::Veth(vec![InfoVeth::Peer(peer)]))
 }
 
 fn parse_link(answer: &Received) -> Option<Link> {
@@ -313,39 +323,41 @@ fn parse_link(answer: &Received) -> Option<Link> {
         return None;
     }
     let attrs: Attrs<'_> = answer.attrs(16);
-    let flags = u32::from_ne_bytes(answer.payload.get(8..12)?.try_into().ok()?);
+    let header = LinkHeader::parse(&answer.payload).ok()?;
     Some(Link {
-        index: u32::from_ne_bytes(answer.payload.get(4..8)?.try_into().ok()?),
-        name: attrs.text(3)?.to_owned(),
-        up: flags & IFF_UP != 0,
-        is_bridge: attrs.nested(18).text(1) == Some("bridge"),
+        index: header.index,
+        name: attrs.text(IFLA_IFNAME)?.to_owned(),
+        up: header.flags.contains(LinkFlags::Up),
+        is_bridge: attrs.nested(IFLA_LINKINFO).text(IFLA_INFO_KIND) == Some("bridge"),
         group: attrs.u32(IFLA_GROUP).unwrap_or(0),
         alias: attrs.text(IFLA_IFALIAS).unwrap_or_default().to_owned(),
         master: attrs.u32(IFLA_MASTER),
         port: bridge::parse_port(attrs),
         calls_netfilter: bridge::parse_calls_netfilter(attrs),
-        mtu: attrs.u32(4).unwrap_or(0),
-        mac: attrs.array(1),
+        mtu: attrs.u32(IFLA_MTU).unwrap_or(0),
+        mac: attrs.array(IFLA_ADDRESS),
         rp_filter: devconf(attrs, IPV4_DEVCONF_RP_FILTER),
         vxlan: parse_vxlan(attrs),
-        peer: attrs.u32(5).zip(attrs.array(37).map(i32::from_ne_bytes)),
+        peer: attrs
+            .u32(IFLA_LINK)
+            .zip(attrs.array(IFLA_LINK_NETNSID).map(i32::from_ne_bytes)),
     })
 }
 
 /// Returns an IPv4 setting of the interface. Settings are numbered from 1.
 fn devconf(attrs: Attrs<'_>, setting: u16) -> u32 {
-    let settings = attrs.nested(26).nested(u16::from(AF_INET)).get(1);
+    let settings = attrs.nested(IFLA_AF_SPEC).nested(u16::from(AF_INET)).get(1);
     let at = 4 * (usize::from(setting) - 1);
     let value = settings.and_then(|settings| settings.get(at..at + 4)?.try_into().ok());
     value.map_or(0, u32::from_ne_bytes)
 }
 
 fn parse_vxlan(attrs: Attrs<'_>) -> Option<Vxlan> {
-    let info = attrs.nested(18);
-    if info.text(1) != Some("vxlan") {
+    let info = attrs.nested(IFLA_LINKINFO);
+    if info.text(IFLA_INFO_KIND) != Some("vxlan") {
         return None;
     }
-    let data = info.nested(2);
+    let data = info.nested(IFLA_INFO_DATA);
     let is_set = |kind| {
         data.get(kind)
             .is_some_and(|value| value.iter().any(|b| *b != 0))
@@ -361,11 +373,49 @@ fn parse_vxlan(attrs: Attrs<'_>) -> Option<Vxlan> {
             .find_map(|local| parse(data.get(local)?))
             .unwrap_or_else(|| Ipv4Addr::UNSPECIFIED.into()),
         is_static,
-        underlay: attrs.array(37).map(i32::from_ne_bytes),
+        underlay: attrs.array(IFLA_LINK_NETNSID).map(i32::from_ne_bytes),
     })
 }
 
-/// Returns the netlink attribute type for the source address of a VXLAN interface.
-fn vxlan_local(local: IpAddr) -> u16 {
-    if local.is_ipv4() { 4 } else { 17 }
+/// Returns the attribute for the source address of a VXLAN interface.
+fn vxlan_local(local: IpAddr) -> InfoVxlan {
+    match local {
+        IpAddr::V4(local) => InfoVxlan::Local(local),
+        IpAddr::V6(local) => InfoVxlan::Local6(local),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_interface_is_listed_despite_attributes_that_cannot_be_decoded() {
+        let mut batch = Batch::default();
+        batch
+            .request("bridge", RTM_NEWLINK, 0, header(7, Some(true)))
+            .attr(IFLA_IFALIAS, b"caf\xe9\0")
+            .attr(libc::IFLA_OPERSTATE, &[6, 0, 0, 0])
+            .attr(0x3fff, &[1, 2, 3])
+            .put([
+                IfName("br0".into()),
+                info(
+                    InfoKind::Bridge,
+                    InfoData::Other(vec![5, 0, 1, 0, 9, 0, 0, 0]),
+                ),
+            ]);
+        let answer = Received {
+            kind: RTM_NEWLINK,
+            payload: batch.bytes[16..].to_vec(),
+        };
+
+        let expected = Link {
+            index: 7,
+            name: "br0".into(),
+            up: true,
+            is_bridge: true,
+            ..Link::default()
+        };
+        assert_eq!(parse_link(&answer), Some(expected));
+    }
 }

@@ -5,23 +5,12 @@
 
 use std::borrow::Cow;
 
-pub(super) const HEADER: usize = 16;
-const ATTR_HEADER: usize = 4;
-/// Upper bits of an attribute's type: nested, and network byte order (linux/netlink.h).
-const NLA_F_NESTED: u16 = 0x8000;
-const NLA_TYPE_MASK: u16 = 0x3fff;
-
-pub(crate) const NLM_F_REQUEST: u16 = 0x1;
-/// Requests a reply on success too. rtnetlink requests omit it: the kernel handles them during the send, and always reports
-/// their errors.
-pub(crate) const NLM_F_ACK: u16 = 0x4;
-pub(crate) const NLM_F_DUMP: u16 = 0x300;
-pub(crate) const NLM_F_REPLACE: u16 = 0x100;
-pub(crate) const NLM_F_EXCL: u16 = 0x200;
-pub(crate) const NLM_F_CREATE: u16 = 0x400;
-pub(crate) const NLM_F_APPEND: u16 = 0x800;
+use netlink_packet_core::{Emitable, NLA_F_NESTED, NLA_HEADER_SIZE, NLA_TYPE_MASK, NLM_F_REQUEST};
 
 /// Messages that are sent to the kernel in one `sendmsg`. Each has a label for the error message if the kernel rejects it.
+///
+/// rtnetlink requests omit `NLM_F_ACK`: the kernel handles them during the send, and always reports
+/// their errors.
 #[derive(Debug, Default)]
 pub(crate) struct Batch {
     pub(super) bytes: Vec<u8>,
@@ -57,8 +46,26 @@ impl Batch {
         self
     }
 
+    /// Starts an rtnetlink message.
+    pub(super) fn request(
+        &mut self,
+        label: impl Into<Cow<'static, str>>,
+        kind: u16,
+        flags: u16,
+        header: impl Emitable,
+    ) -> &mut Self {
+        self.message(label, kind, flags, &[]).put(header)
+    }
+
+    /// Appends a header or a list of attributes.
+    pub(super) fn put(&mut self, part: impl Emitable) -> &mut Self {
+        part.emit(&mut self.bytes).expect("attributes under 64 KiB");
+        self
+    }
+
     pub(crate) fn attr(&mut self, kind: u16, value: &[u8]) -> &mut Self {
-        let length = u16::try_from(ATTR_HEADER + value.len()).expect("an attribute under 64 KiB");
+        let length =
+            u16::try_from(NLA_HEADER_SIZE + value.len()).expect("an attribute under 64 KiB");
         self.bytes.extend_from_slice(&length.to_ne_bytes());
         self.bytes.extend_from_slice(&kind.to_ne_bytes());
         self.bytes.extend_from_slice(value);
@@ -66,7 +73,7 @@ impl Batch {
         self
     }
 
-    /// Appends a 32-bit value in host byte order, as rtnetlink expects.
+    /// Appends a 32-bit value in host byte order.
     pub(crate) fn attr_u32(&mut self, kind: u16, value: u32) -> &mut Self {
         self.attr(kind, &value.to_ne_bytes())
     }
@@ -85,7 +92,12 @@ impl Batch {
     }
 
     pub(crate) fn nest(&mut self, kind: u16, inside: impl FnOnce(&mut Self)) -> &mut Self {
-        self.nest_with(kind | NLA_F_NESTED, &[], inside)
+        let start = self.bytes.len();
+        self.attr(kind | NLA_F_NESTED, &[]);
+        inside(self);
+        let length = u16::try_from(self.bytes.len() - start).expect("a nest under 64 KiB");
+        self.bytes[start..start + 2].copy_from_slice(&length.to_ne_bytes());
+        self
     }
 
     /// Appends an `nf_tables` data attribute that holds a plain value (`NFTA_DATA_VALUE`).
@@ -93,24 +105,6 @@ impl Batch {
         self.nest(kind, |b| {
             b.attr(1, value);
         })
-    }
-
-    /// A nested attribute that starts with a fixed part, as `VETH_INFO_PEER` does.
-    pub(crate) fn nest_with(
-        &mut self,
-        kind: u16,
-        fixed: &[u8],
-        inside: impl FnOnce(&mut Self),
-    ) -> &mut Self {
-        let start = self.bytes.len();
-        self.bytes.extend_from_slice(&[0; 2]);
-        self.bytes.extend_from_slice(&kind.to_ne_bytes());
-        self.bytes.extend_from_slice(fixed);
-        self.align();
-        inside(self);
-        let length = u16::try_from(self.bytes.len() - start).expect("a nest under 64 KiB");
-        self.bytes[start..start + 2].copy_from_slice(&length.to_ne_bytes());
-        self
     }
 
     pub(super) fn close(&mut self) {
@@ -124,15 +118,6 @@ impl Batch {
     fn align(&mut self) {
         self.bytes.resize(self.bytes.len().next_multiple_of(4), 0);
     }
-}
-
-/// Returns the fixed header of a message about an interface (`struct ifinfomsg`).
-pub(super) fn link_header(index: u32, flags: u32, change: u32) -> [u8; 16] {
-    let mut fixed = [0; 16];
-    fixed[4..8].copy_from_slice(&index.to_ne_bytes());
-    fixed[8..12].copy_from_slice(&flags.to_ne_bytes());
-    fixed[12..].copy_from_slice(&change.to_ne_bytes());
-    fixed
 }
 
 /// One message from the kernel.
@@ -155,6 +140,9 @@ impl Received {
 }
 
 /// Iterates over attributes as type and value. It stops at the first malformed attribute.
+///
+/// Replies are read with this type, because `netlink_packet_route` rejects a whole message if it
+/// cannot decode one attribute, even one that Shoal does not use.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Attrs<'a> {
     rest: &'a [u8],
@@ -210,7 +198,7 @@ impl<'a> Iterator for Attrs<'a> {
     fn next(&mut self) -> Option<Self::Item> {
         let length = usize::from(u16::from_ne_bytes(self.rest.get(..2)?.try_into().ok()?));
         let kind = u16::from_ne_bytes(self.rest.get(2..4)?.try_into().ok()?) & NLA_TYPE_MASK;
-        let value = self.rest.get(ATTR_HEADER..length)?;
+        let value = self.rest.get(NLA_HEADER_SIZE..length)?;
         self.rest = self
             .rest
             .get(length.next_multiple_of(4)..)
@@ -240,7 +228,7 @@ mod tests {
         );
         let got = Received {
             kind: 16,
-            payload: batch.bytes[HEADER..].to_vec(),
+            payload: batch.bytes[16..].to_vec(),
         };
         assert_eq!(got.attrs(3).text(3), Some("eth0"));
         assert_eq!(got.attrs(3).nested(5).be32(1), Some(7));

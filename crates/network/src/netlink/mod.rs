@@ -25,6 +25,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use netlink_packet_core::{ErrorBuffer, NLM_F_DUMP, NLM_F_DUMP_INTR, NetlinkBuffer};
 use nix::{
     errno::Errno,
     sys::socket::{
@@ -38,7 +39,6 @@ pub use ip::Net;
 pub(crate) use ip::{header_bytes, octets, parse};
 pub(crate) use listeners::Listener;
 pub(crate) use message::{Attrs, Batch, Received};
-use message::{HEADER, NLM_F_DUMP};
 
 use crate::sys;
 
@@ -47,9 +47,6 @@ pub(crate) const ALREADY_DELETED: &[Errno] = &[Errno::ESRCH, Errno::ENOENT];
 
 const NLMSG_ERROR: u16 = 2;
 const NLMSG_DONE: u16 = 3;
-const NLM_F_DUMP_INTR: u16 = 0x10;
-/// Set on an error message that does not echo the request (`NETLINK_CAP_ACK`).
-const NLM_F_CAPPED: u16 = 0x100;
 const NLMSGERR_ATTR_MSG: u16 = 1;
 /// A dump answer holds at most 32 KiB; larger reads are never needed (netlink(7), `NLMSG_GOODSIZE`).
 const RECEIVE: usize = 64 << 10;
@@ -284,21 +281,21 @@ impl Socket {
                 Err(Errno::EINTR) => continue,
                 Err(errno) => return Err(whole(errno)),
             };
-            for (header, payload) in messages(&self.buffer[..length]) {
-                let index = header.sequence.wrapping_sub(first);
+            for message in messages(&self.buffer[..length]) {
+                let index = message.sequence_number().wrapping_sub(first);
                 if index >= count {
                     continue;
                 }
-                interrupted |= header.flags & NLM_F_DUMP_INTR != 0;
-                match header.kind {
+                interrupted |= message.flags() & NLM_F_DUMP_INTR != 0;
+                match message.message_type() {
                     NLMSG_DONE => {}
                     NLMSG_ERROR => {
                         let label = &batch.labels[index as usize];
-                        errors.extend(refusal(label, header.flags, payload));
+                        errors.extend(refusal(label, message.flags(), message.payload()));
                     }
                     kind => answers.push(Received {
                         kind,
-                        payload: payload.to_vec(),
+                        payload: message.payload().to_vec(),
                     }),
                 }
             }
@@ -311,23 +308,12 @@ impl Socket {
     }
 }
 
-struct Header {
-    kind: u16,
-    flags: u16,
-    sequence: u32,
-}
-
-fn messages(mut bytes: &[u8]) -> impl Iterator<Item = (Header, &[u8])> {
+fn messages(mut bytes: &[u8]) -> impl Iterator<Item = NetlinkBuffer<&[u8]>> {
     std::iter::from_fn(move || {
-        let length = u32::from_ne_bytes(bytes.get(..4)?.try_into().ok()?) as usize;
-        let header = Header {
-            kind: u16::from_ne_bytes(bytes.get(4..6)?.try_into().ok()?),
-            flags: u16::from_ne_bytes(bytes.get(6..8)?.try_into().ok()?),
-            sequence: u32::from_ne_bytes(bytes.get(8..12)?.try_into().ok()?),
-        };
-        let payload = bytes.get(HEADER..length)?;
+        let message = NetlinkBuffer::new(bytes).ok()?;
+        let length = message.length() as usize;
         bytes = bytes.get(length.next_multiple_of(4)..).unwrap_or_default();
-        Some((header, payload))
+        Some(message)
     })
 }
 
@@ -342,23 +328,14 @@ fn number(bytes: &mut [u8], first: u32) {
 }
 
 fn refusal(label: &str, flags: u16, payload: &[u8]) -> Option<KernelError> {
-    let code = i32::from_ne_bytes(payload.get(..4)?.try_into().ok()?);
-    if code == 0 {
+    let reply = ErrorBuffer::new(payload, flags).ok()?;
+    if reply.code() == 0 {
         return None;
     }
-    // The code is followed by the request's header, and by its body unless the reply is capped.
-    let ours = u32::from_ne_bytes(payload.get(4..8)?.try_into().ok()?) as usize;
-    let skip = if flags & NLM_F_CAPPED != 0 {
-        HEADER
-    } else {
-        ours.next_multiple_of(4)
-    };
-    let text = payload
-        .get(4 + skip..)
-        .and_then(|rest| Attrs::of(rest).text(NLMSGERR_ATTR_MSG));
+    let text = Attrs::of(reply.extended_ack().unwrap_or_default()).text(NLMSGERR_ATTR_MSG);
     Some(KernelError {
         object: label.to_owned(),
-        errno: Errno::from_raw(-code),
+        errno: Errno::from_raw(-reply.code()),
         text: text.map(str::to_owned),
     })
 }

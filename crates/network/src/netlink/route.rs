@@ -2,23 +2,22 @@
 
 use std::net::{IpAddr, Ipv6Addr};
 
-use super::{
-    Batch, KernelError, Net, Received, Socket,
-    ip::{family, octets, parse, parse_or_zero},
-    message::{NLM_F_CREATE, NLM_F_EXCL, NLM_F_REPLACE},
+use libc::{
+    RTA_DST, RTA_GATEWAY, RTA_METRICS, RTA_OIF, RTA_PREFSRC, RTA_PRIORITY, RTA_TABLE, RTM_DELROUTE,
+    RTM_GETROUTE, RTM_NEWROUTE,
+};
+use netlink_packet_core::{NLM_F_CREATE, NLM_F_EXCL, NLM_F_REPLACE};
+use netlink_packet_route::route::{
+    RouteAttribute, RouteFlags, RouteHeader, RouteMetric, RouteProtocol, RouteScope, RouteType,
 };
 
-const RTM_NEWROUTE: u16 = 24;
-const RTM_DELROUTE: u16 = 25;
-const RTM_GETROUTE: u16 = 26;
+use super::{
+    Batch, KernelError, Net, Received, Socket,
+    ip::{parse, parse_or_zero},
+};
 
-const RTNH_F_ONLINK: u32 = 4;
 /// The protocol number that marks Shoal's routes in `ip route`. Numbers from 20 up are available to programs.
-pub(super) const RTPROT_SHOAL: u8 = 83;
-const RTPROT_BOOT: u8 = 3;
-/// In a deletion, this matches any scope.
-const RT_SCOPE_NOWHERE: u8 = 255;
-const RTA_METRICS: u16 = 8;
+pub(super) const RTPROT_SHOAL: RouteProtocol = RouteProtocol::Other(83);
 const RTAX_MTU: u16 = 2;
 /// The default metric of an IPv6 route. The kernel replaces 0 with this value.
 const IPV6_METRIC: u32 = 1024;
@@ -134,7 +133,7 @@ impl Batch {
     pub(crate) fn add_plain_route(&mut self, wanted: Route) {
         let flags = NLM_F_CREATE | NLM_F_REPLACE;
         let label = format!("route to {}", wanted.to);
-        self.route_of(RTPROT_BOOT, label, RTM_NEWROUTE, flags, wanted);
+        self.route_of(RouteProtocol::Boot, label, RTM_NEWROUTE, flags, wanted);
     }
 
     /// Adds a route, and fails with EEXIST if the destination already has one.
@@ -153,42 +152,46 @@ impl Batch {
         self.route_of(RTPROT_SHOAL, label, kind, flags, route);
     }
 
-    fn route_of(&mut self, owner: u8, label: String, kind: u16, flags: u16, route: Route) {
-        // A deletion matches the route regardless of its scope and creator.
-        let (scope, protocol) = match (kind, route.kind, route.via) {
-            (RTM_DELROUTE, ..) => (RT_SCOPE_NOWHERE, 0),
-            (_, RouteKind::Unicast, None) => (253, owner),
-            (_, RouteKind::Local, _) => (254, owner),
-            _ => (0, owner),
-        };
-        let onlink = if route.via.is_some() && owner == RTPROT_SHOAL {
-            RTNH_F_ONLINK
-        } else {
-            0
-        };
+    fn route_of(
+        &mut self,
+        owner: RouteProtocol,
+        label: String,
+        kind: u16,
+        flags: u16,
+        route: Route,
+    ) {
+        let mut header = RouteHeader::default();
+        header.address_family = route.to.addr.into();
+        header.destination_prefix_length = route.to.prefix;
+        header.kind = RouteType::from(route.kind as u8);
         // Tables over 255 do not fit the header; the attribute holds the number in any case.
-        let table = u8::try_from(route.table).unwrap_or(0);
-        let mut fixed = [0; 12];
-        fixed[..2].copy_from_slice(&[family(route.to.addr), route.to.prefix]);
-        fixed[4..8].copy_from_slice(&[table, protocol, scope, route.kind as u8]);
-        fixed[8..].copy_from_slice(&onlink.to_ne_bytes());
-        self.message(label, kind, flags, &fixed)
-            .attr(1, &octets(route.to.addr))
-            .attr_u32(15, route.table)
-            .attr_u32(6, route.metric);
+        header.table = u8::try_from(route.table).unwrap_or(0);
+        // A deletion matches the route regardless of its scope and creator.
+        (header.scope, header.protocol) = match (kind, route.kind, route.via) {
+            (RTM_DELROUTE, ..) => (RouteScope::Nowhere, RouteProtocol::Unspec),
+            (_, RouteKind::Unicast, None) => (RouteScope::Link, owner),
+            (_, RouteKind::Local, _) => (RouteScope::Host, owner),
+            _ => (RouteScope::Universe, owner),
+        };
+        let is_on_link = route.via.is_some() && owner == RTPROT_SHOAL;
+        header.flags.set(RouteFlags::OnLink, is_on_link);
+
+        self.request(label, kind, flags, header).put([
+            RouteAttribute::Destination(route.to.addr.into()),
+            RouteAttribute::Table(route.table),
+            RouteAttribute::Priority(route.metric),
+        ]);
         if let Some(via) = route.via {
-            self.attr(5, &octets(via));
+            self.put([RouteAttribute::Gateway(via.into())]);
         }
         if let Some(interface) = route.interface {
-            self.attr_u32(4, interface);
+            self.put([RouteAttribute::Oif(interface)]);
         }
         if let Some(source) = route.source {
-            self.attr(7, &octets(source));
+            self.put([RouteAttribute::PrefSource(source.into())]);
         }
         if let Some(mtu) = route.mtu {
-            self.nest(RTA_METRICS, |b| {
-                b.attr_u32(RTAX_MTU, mtu);
-            });
+            self.put([RouteAttribute::Metrics(vec![RouteMetric::Mtu(mtu)])]);
         }
     }
 }
@@ -202,29 +205,29 @@ impl Socket {
 }
 
 fn parse_route(answer: &Received) -> Option<(Route, bool)> {
-    let fixed: &[u8] = answer.payload.get(..12)?;
+    let header = RouteHeader::parse(&answer.payload).ok()?;
     let attrs = answer.attrs(12);
-    let ours = fixed[5] == RTPROT_SHOAL;
-    let kind = match fixed[7] {
-        1 => RouteKind::Unicast,
-        2 if ours => RouteKind::Local,
-        6 => RouteKind::Blackhole,
-        7 => RouteKind::Unreachable,
-        8 => RouteKind::Prohibit,
+    let ours = header.protocol == RTPROT_SHOAL;
+    let kind = match header.kind {
+        RouteType::Unicast => RouteKind::Unicast,
+        RouteType::Local if ours => RouteKind::Local,
+        RouteType::BlackHole => RouteKind::Blackhole,
+        RouteType::Unreachable => RouteKind::Unreachable,
+        RouteType::Prohibit => RouteKind::Prohibit,
         _ => return None,
     };
     let route = Route {
         kind,
         to: Net {
-            addr: parse_or_zero(fixed[0], attrs.get(1))?,
-            prefix: fixed[1],
+            addr: parse_or_zero(header.address_family.into(), attrs.get(RTA_DST))?,
+            prefix: header.destination_prefix_length,
         },
-        via: attrs.get(5).and_then(parse),
+        via: attrs.get(RTA_GATEWAY).and_then(parse),
         // The kernel may report the loopback interface for a route that drops packets.
-        interface: attrs.u32(4).filter(|_| kind < RouteKind::Blackhole),
-        source: attrs.get(7).and_then(parse),
-        table: attrs.u32(15).unwrap_or_else(|| u32::from(fixed[4])),
-        metric: attrs.u32(6).unwrap_or(0),
+        interface: attrs.u32(RTA_OIF).filter(|_| kind < RouteKind::Blackhole),
+        source: attrs.get(RTA_PREFSRC).and_then(parse),
+        table: attrs.u32(RTA_TABLE).unwrap_or_else(|| header.table.into()),
+        metric: attrs.u32(RTA_PRIORITY).unwrap_or(0),
         mtu: attrs.nested(RTA_METRICS).u32(RTAX_MTU),
     };
     Some((route, ours))

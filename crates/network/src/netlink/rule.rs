@@ -2,17 +2,25 @@
 
 use std::net::IpAddr;
 
-use super::{
-    Batch, KernelError, Received, Socket,
-    ip::{AF_INET, AF_INET6, family, octets, width},
-    message::{NLM_F_CREATE, NLM_F_EXCL},
-    route::RTPROT_SHOAL,
+use libc::{RTM_DELRULE, RTM_GETRULE, RTM_NEWRULE};
+use netlink_packet_core::{NLM_F_CREATE, NLM_F_EXCL};
+use netlink_packet_route::{
+    AddressFamily::{self, Inet, Inet6},
+    rule::{
+        RuleAction,
+        RuleAttribute::{FwMark, FwMask, IifName, Priority, Protocol, Source, Table},
+        RuleHeader,
+    },
 };
 
-const RTM_NEWRULE: u16 = 32;
-const RTM_DELRULE: u16 = 33;
-const RTM_GETRULE: u16 = 34;
-const FR_ACT_TO_TBL: u8 = 1;
+use super::{Batch, KernelError, Received, Socket, ip::width, route::RTPROT_SHOAL};
+
+const FRA_IIFNAME: u16 = 3;
+const FRA_PRIORITY: u16 = 6;
+const FRA_FWMARK: u16 = 10;
+const FRA_TABLE: u16 = 15;
+const FRA_FWMASK: u16 = 16;
+const FRA_PROTOCOL: u16 = 21;
 
 /// A rule that sends matching packets to `table`. Priority 0 is evaluated first.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -36,19 +44,17 @@ impl Batch {
     }
 
     fn rule(&mut self, label: String, kind: u16, flags: u16, rule: &Rule) {
-        let family = if rule.is_v6 { AF_INET6 } else { AF_INET };
-        let fixed = [family, 0, 0, 0, 0, 0, 0, FR_ACT_TO_TBL, 0, 0, 0, 0];
-        self.message(label, kind, flags, &fixed)
-            .attr_u32(6, rule.priority)
-            .attr_u32(15, rule.table);
+        let family = if rule.is_v6 { Inet6 } else { Inet };
+        self.request(label, kind, flags, header(family, 0))
+            .put([Priority(rule.priority), Table(rule.table)]);
         if kind == RTM_NEWRULE {
-            self.attr(21, &[RTPROT_SHOAL]);
+            self.put([Protocol(RTPROT_SHOAL)]);
         }
         if let Some(from) = &rule.from {
-            self.attr_str(3, from);
+            self.put([IifName(from.clone())]);
         }
         if let Some(mark) = rule.mark {
-            self.attr_u32(10, mark).attr_u32(16, u32::MAX);
+            self.put([FwMark(mark), FwMask(u32::MAX)]);
         }
     }
 
@@ -63,12 +69,9 @@ impl Batch {
     }
 
     fn source_rule(&mut self, kind: u16, flags: u16, addr: IpAddr, table: u32) {
-        let (family, bits) = (family(addr), width(addr));
-        let fixed = [family, 0, bits, 0, 0, 0, 0, FR_ACT_TO_TBL, 0, 0, 0, 0];
-        self.message(format!("rule for packets from {addr}"), kind, flags, &fixed)
-            .attr(2, &octets(addr))
-            .attr_u32(6, table)
-            .attr_u32(15, table);
+        let label = format!("rule for packets from {addr}");
+        self.request(label, kind, flags, header(addr.into(), width(addr)))
+            .put([Source(addr), Priority(table), Table(table)]);
     }
 }
 
@@ -80,15 +83,25 @@ impl Socket {
     }
 }
 
+fn header(family: AddressFamily, source_prefix: u8) -> RuleHeader {
+    let mut header = RuleHeader::default();
+    header.family = family;
+    header.src_len = source_prefix;
+    header.action = RuleAction::ToTable;
+    header
+}
+
 fn parse(answer: &Received) -> Option<Rule> {
-    let fixed = answer.payload.get(..12)?;
+    let header = RuleHeader::parse(&answer.payload).ok()?;
     let attrs = answer.attrs(12);
-    (attrs.array(21) == Some([RTPROT_SHOAL])).then(|| Rule {
-        is_v6: fixed[0] == AF_INET6,
-        priority: attrs.u32(6).unwrap_or(0),
-        from: attrs.text(3).map(str::to_owned),
+    (attrs.array(FRA_PROTOCOL) == Some([RTPROT_SHOAL.into()])).then(|| Rule {
+        is_v6: header.family == Inet6,
+        priority: attrs.u32(FRA_PRIORITY).unwrap_or(0),
+        from: attrs.text(FRA_IIFNAME).map(str::to_owned),
         // A mark of 0 is not shown, only its mask is.
-        mark: attrs.u32(16).map(|_| attrs.u32(10).unwrap_or(0)),
-        table: attrs.u32(15).unwrap_or_else(|| u32::from(fixed[4])),
+        mark: attrs
+            .u32(FRA_FWMASK)
+            .map(|_| attrs.u32(FRA_FWMARK).unwrap_or(0)),
+        table: attrs.u32(FRA_TABLE).unwrap_or_else(|| header.table.into()),
     })
 }

@@ -2,30 +2,17 @@
 
 use std::os::fd::{AsRawFd, BorrowedFd};
 
+use netlink_packet_route::link::{
+    InfoData, InfoIpVlan, InfoKind, InfoMacVlan, InfoVlan, IpVlanFlags, IpVlanMode,
+    LinkAttribute::{self, Address, Group, IfAlias, IfName, Link, Mtu, NetNsFd},
+    MacVlanMode,
+};
 use shoal_types::spec::{IpvlanLayer, LanMode, Switching};
 
 use super::{
     Batch,
-    link::Mac,
-    message::{NLM_F_CREATE, NLM_F_EXCL, link_header},
+    link::{Mac, info},
 };
-
-const RTM_NEWLINK: u16 = 16;
-const IFF_UP: u32 = 1;
-const IFLA_ADDRESS: u16 = 1;
-const IFLA_IFNAME: u16 = 3;
-const IFLA_MTU: u16 = 4;
-const IFLA_LINK: u16 = 5;
-const IFLA_LINKINFO: u16 = 18;
-const IFLA_IFALIAS: u16 = 20;
-const IFLA_GROUP: u16 = 27;
-const IFLA_NET_NS_FD: u16 = 28;
-const IFLA_INFO_KIND: u16 = 1;
-const IFLA_INFO_DATA: u16 = 2;
-const IFLA_VLAN_ID: u16 = 1;
-const IFLA_MACVLAN_MODE: u16 = 1;
-const IFLA_IPVLAN_MODE: u16 = 1;
-const IFLA_IPVLAN_FLAGS: u16 = 2;
 
 /// A macvlan or ipvlan interface to create.
 #[derive(Clone, Copy)]
@@ -43,76 +30,63 @@ pub(crate) struct Stacked<'a> {
 impl Batch {
     /// Creates a VLAN interface in an interface group, and brings it up.
     pub(crate) fn add_vlan(&mut self, name: &str, parent: u32, id: u16, group: u32) {
-        let (label, header) = (
-            format!("VLAN interface {name}"),
-            link_header(0, IFF_UP, IFF_UP),
-        );
-        self.message(label, RTM_NEWLINK, NLM_F_CREATE | NLM_F_EXCL, &header)
-            .attr_str(IFLA_IFNAME, name)
-            .attr_u32(IFLA_LINK, parent)
-            .attr_u32(IFLA_GROUP, group)
-            .nest(IFLA_LINKINFO, |b| {
-                b.attr_str(IFLA_INFO_KIND, "vlan")
-                    .nest(IFLA_INFO_DATA, |b| {
-                        b.attr(IFLA_VLAN_ID, &id.to_ne_bytes());
-                    });
-            });
+        self.new_link(format!("VLAN interface {name}"), Some(true))
+            .put([
+                IfName(name.into()),
+                Link(parent),
+                Group(group),
+                info(InfoKind::Vlan, InfoData::Vlan(vec![InfoVlan::Id(id)])),
+            ]);
     }
 
     /// Creates an interface directly in its namespace. The kernel names it, because older kernels refuse a name that exists in
     /// the parent's namespace.
     pub(crate) fn add_stacked(&mut self, new: Stacked<'_>) {
-        let kind = new.mode.driver().name();
-        let label = format!("{kind} interface");
-        self.message(
-            label,
-            RTM_NEWLINK,
-            NLM_F_CREATE | NLM_F_EXCL,
-            &link_header(0, 0, 0),
-        )
-        .attr_u32(IFLA_LINK, new.parent)
-        .attr_u32(IFLA_GROUP, new.group)
-        .attr(IFLA_NET_NS_FD, &new.namespace.as_raw_fd().to_ne_bytes());
+        let label = format!("{} interface", new.mode.driver().name());
+        self.new_link(label, None).put([
+            Link(new.parent),
+            Group(new.group),
+            NetNsFd(new.namespace.as_raw_fd()),
+        ]);
         if new.mode.has_own_mac() {
-            self.attr(IFLA_ADDRESS, &new.mac);
+            self.put([Address(new.mac.into())]);
         }
         if let Some(mtu) = new.mtu {
-            self.attr_u32(IFLA_MTU, mtu.into());
+            self.put([Mtu(mtu.into())]);
         }
-        self.nest(IFLA_LINKINFO, |b| {
-            b.attr_str(IFLA_INFO_KIND, kind)
-                .nest(IFLA_INFO_DATA, |b| b.mode(new.mode));
-        });
-    }
-
-    fn mode(&mut self, mode: LanMode) {
-        match mode {
-            LanMode::Macvlan(Switching::Private) => self.attr_u32(IFLA_MACVLAN_MODE, 1),
-            LanMode::Macvlan(Switching::Vepa) => self.attr_u32(IFLA_MACVLAN_MODE, 2),
-            LanMode::Macvlan(Switching::Bridge) => self.attr_u32(IFLA_MACVLAN_MODE, 4),
-            LanMode::MacvlanPassthru => self.attr_u32(IFLA_MACVLAN_MODE, 8),
-            LanMode::Ipvlan(layer, switching) => {
-                let layer: u16 = match layer {
-                    IpvlanLayer::L2 => 0,
-                    IpvlanLayer::L3 => 1,
-                    IpvlanLayer::L3s => 2,
-                };
-                let flags: u16 = match switching {
-                    Switching::Bridge => 0,
-                    Switching::Private => 1,
-                    Switching::Vepa => 2,
-                };
-                self.attr(IFLA_IPVLAN_MODE, &layer.to_ne_bytes())
-                    .attr(IFLA_IPVLAN_FLAGS, &flags.to_ne_bytes())
-            }
-        };
+        self.put([mode(new.mode)]);
     }
 
     /// Sets an interface's alias and moves it to the default group, in one step.
     pub(crate) fn replace_group_with_alias(&mut self, index: u32, alias: &str) {
-        let label = format!("alias of interface {index}");
-        self.message(label, RTM_NEWLINK, 0, &link_header(index, 0, 0))
-            .attr(IFLA_IFALIAS, alias.as_bytes())
-            .attr_u32(IFLA_GROUP, 0);
+        self.change_link("alias", index)
+            .put([IfAlias(alias.into()), Group(0)]);
+    }
+}
+
+fn mode(mode: LanMode) -> LinkAttribute {
+    let macvlan = |mode| {
+        let options = vec![InfoMacVlan::Mode(mode)];
+        info(InfoKind::MacVlan, InfoData::MacVlan(options))
+    };
+    match mode {
+        LanMode::Macvlan(Switching::Private) => macvlan(MacVlanMode::Private),
+        LanMode::Macvlan(Switching::Vepa) => macvlan(MacVlanMode::Vepa),
+        LanMode::Macvlan(Switching::Bridge) => macvlan(MacVlanMode::Bridge),
+        LanMode::MacvlanPassthru => macvlan(MacVlanMode::Passthrough),
+        LanMode::Ipvlan(layer, switching) => {
+            let layer = match layer {
+                IpvlanLayer::L2 => IpVlanMode::L2,
+                IpvlanLayer::L3 => IpVlanMode::L3,
+                IpvlanLayer::L3s => IpVlanMode::L3S,
+            };
+            let flags = match switching {
+                Switching::Bridge => IpVlanFlags::empty(),
+                Switching::Private => IpVlanFlags::Private,
+                Switching::Vepa => IpVlanFlags::Vepa,
+            };
+            let options = vec![InfoIpVlan::Mode(layer), InfoIpVlan::Flags(flags)];
+            info(InfoKind::IpVlan, InfoData::IpVlan(options))
+        }
     }
 }

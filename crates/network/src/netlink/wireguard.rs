@@ -3,13 +3,13 @@
 use std::{collections::BTreeMap, fmt, net::SocketAddr};
 
 use aws_lc_rs::agreement::{PrivateKey, X25519};
+use netlink_packet_core::{NLM_F_ACK, NLM_F_DUMP};
 use nix::errno::Errno;
 use shoal_types::TunnelKey;
 
 use super::{
     Attrs, Batch, KernelError, Net, Socket,
     ip::{family, octets, parse},
-    message::{NLM_F_ACK, NLM_F_DUMP},
 };
 
 const GENL_ID_CTRL: u16 = 16;

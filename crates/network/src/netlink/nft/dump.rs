@@ -2,16 +2,14 @@
 
 use std::collections::BTreeMap;
 
+use netlink_packet_core::{NLM_F_ACK, NLM_F_DUMP};
 use nix::errno::Errno;
 
 use super::{
     Elements, GETCHAIN, GETGEN, GETRULE, GETSET, GETSETELEM, GETTABLE, NEWCHAIN, NEWRULE, NEWSET,
     NEWSETELEM, NFPROTO_INET, Table, family, signature,
 };
-use crate::netlink::{
-    Attrs, KernelError, Socket,
-    message::{NLM_F_ACK, NLM_F_DUMP},
-};
+use crate::netlink::{Attrs, KernelError, Socket};
 
 const FIXED: usize = 4;
 

@@ -2,15 +2,14 @@
 
 use std::fmt;
 
+use netlink_packet_core::{NLM_F_ACK, NLM_F_APPEND, NLM_F_CREATE};
+
 use super::{
     DELRULE, Expr, GETCHAIN, GETRULE, Hook, NEWCHAIN, NEWRULE, NFNL_MSG_BATCH_BEGIN,
     NFNL_MSG_BATCH_END, NFNL_SUBSYS_NFTABLES, NFPROTO_INET, NFPROTO_IPV4, NFPROTO_IPV6, Summary,
     comment, comment_in, family,
 };
-use crate::netlink::{
-    Attrs, Batch, KernelError, Received, Socket,
-    message::{NLM_F_ACK, NLM_F_APPEND, NLM_F_CREATE},
-};
+use crate::netlink::{Attrs, Batch, KernelError, Received, Socket};
 
 const FIXED: usize = 4;
 /// The families of tables that see forwarded packets.

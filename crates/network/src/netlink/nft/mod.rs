@@ -10,10 +10,9 @@ mod summary;
 
 use std::{collections::BTreeMap, time::Duration};
 
-use super::{
-    Batch,
-    message::{NLM_F_ACK, NLM_F_APPEND, NLM_F_CREATE, NLM_F_EXCL},
-};
+use netlink_packet_core::{NLM_F_ACK, NLM_F_APPEND, NLM_F_CREATE, NLM_F_EXCL};
+
+use super::Batch;
 use crate::hash::fnv64;
 
 pub(crate) use dump::{Found, dump, generation, next_generation, own_generation, tables};

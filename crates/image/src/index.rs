@@ -30,9 +30,8 @@ const NEXT_LAYER: &str = "next_layer";
 const FORMAT: u8 = 1;
 /// The size of a file that is deleted when a removal finds the disk full, so that the removal can be recorded.
 const RESERVE_BYTES: u64 = 1 << 20;
-/// The key of a row in `LAYERS` that makes release 0.1.0 refuse the store and print this text. Releases 0.1.0 and 0.2.0
-/// both accept only format byte 1, so the row is a layer without a `mediaType`: 0.1.0 requires that field, while 0.2.0
-/// reads the row and skips the missing layer (decision 24).
+/// The key of a row in `LAYERS` that is not a layer. Releases up to 0.6.0 wrote it to make release
+/// 0.1.0 refuse the store.
 const FENCE: &str = "this image store needs Shoal 0.2.0 or later";
 
 /// The index file cannot be read or written.
@@ -62,7 +61,6 @@ enum Key {
     Tag(String),
     Digest(String),
     NextLayer,
-    Fence,
 }
 
 impl Key {
@@ -97,24 +95,8 @@ impl Key {
             Self::Tag(key) => (TAGS, key, catalog.tag(key).map(encode)),
             Self::Digest(key) => (DIGESTS, key, catalog.digest(key).map(encode)),
             Self::NextLayer => (META, NEXT_LAYER, Some(encode(&catalog.next_layer()))),
-            Self::Fence => (LAYERS, FENCE, needs_fence(catalog).then(fence)),
         }
     }
-}
-
-/// Whether release 0.1.0 would misread the store: it knows neither patch layers, covers nor cached build steps.
-fn needs_fence(catalog: &Catalog) -> bool {
-    catalog.layers().any(|layer| layer.base.is_some())
-        || catalog
-            .stored_images()
-            .any(|image| image.record.cover.is_some())
-        || !catalog.step_ids().is_empty()
-}
-
-fn fence() -> Vec<u8> {
-    let digest = Digest::of(FENCE.as_bytes());
-    let blob = serde_json::json!({"digest": digest, "size": 0});
-    encode(&serde_json::json!({"diff_id": digest, "short": "format-2", "size": 0, "blob": blob}))
 }
 
 fn encode(value: &impl Serialize) -> Vec<u8> {
@@ -173,7 +155,6 @@ impl Index {
         changes: Vec<Change>,
     ) -> Result<Catalog, IndexError> {
         self.dirty.extend(changes.iter().map(Key::of));
-        self.dirty.insert(Key::Fence);
         let is_removal = changes.iter().any(Change::is_removal);
         let mut next = catalog.clone();
         next.apply(changes);
@@ -329,34 +310,21 @@ mod tests {
     }
 
     #[test]
-    fn incremental_layers_make_the_image_database_unreadable_to_old_versions() {
+    fn the_marker_row_of_an_earlier_release_is_not_read_as_a_layer() {
         let dir = tempfile::tempdir().unwrap();
         let mut index = Index::open(&dir.path().join("index.redb")).unwrap();
-        let fence_of = |index: &mut Index| {
-            let transaction = index.database().unwrap().begin_read().unwrap();
-            let row = transaction.open_table(LAYERS).unwrap().get(FENCE).unwrap();
-            row.map(|row| row.value().to_vec())
-        };
-        // Release 0.2.0 reads layers with this type; release 0.1.0 also requires `mediaType`.
-        let layer: LayerRecord = serde_json::from_slice(&fence()[1..]).unwrap();
-        assert_eq!(layer.blob.media_type, "");
-        let patch = LayerRecord {
-            diff_id: Digest::of(b"patch"),
-            base: Some(layer.diff_id.clone()),
-            ..layer.clone()
-        };
-        let catalog = index
-            .write(&Catalog::default(), vec![Change::PutLayer(layer)])
+        let digest = Digest::of(FENCE.as_bytes());
+        let blob = serde_json::json!({"digest": digest, "size": 0});
+        let marker =
+            serde_json::json!({"diff_id": digest, "short": "format-2", "size": 0, "blob": blob});
+        let transaction = index.database().unwrap().begin_write().unwrap();
+        transaction
+            .open_table(LAYERS)
+            .unwrap()
+            .insert(FENCE, &*encode(&marker))
             .unwrap();
-        assert_eq!(fence_of(&mut index), None);
-        let catalog = index
-            .write(&catalog, vec![Change::PutLayer(patch.clone())])
-            .unwrap();
-        assert_eq!(fence_of(&mut index), Some(fence()));
-        assert_eq!(index.read().unwrap().layers.len(), 2);
-        index
-            .write(&catalog, vec![Change::DropLayer(patch.diff_id)])
-            .unwrap();
-        assert_eq!(fence_of(&mut index), None);
+        transaction.commit().unwrap();
+
+        assert_eq!(index.read().unwrap().layers, []);
     }
 }

@@ -131,8 +131,7 @@ impl ImageStore {
             changes.push(Change::SetDigest(key, id));
         }
         catalog.apply(changes);
-        // This write also upgrades the format of an older store. The daemon must start even on a full disk, so after a failure
-        // the next write tries again.
+        // The daemon must start even on a full disk, so after a failure the next write tries again.
         if let Err(error) = index.write(&catalog, lost) {
             let error = &error as &dyn std::error::Error;
             tracing::warn!(error, "failed to update the image index");

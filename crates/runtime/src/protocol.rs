@@ -90,7 +90,7 @@ pub(crate) enum Request {
         id: String,
     },
     /// Runs a process in a running container, and replies when it and its descendants have exited. It is not
-    /// idempotent, so it is never retried. [`Reply::Hello`] reports whether the supervisor supports it.
+    /// idempotent, so it is never retried.
     Exec {
         id: String,
         plan: ExecPlan,
@@ -99,14 +99,13 @@ pub(crate) enum Request {
     Root {
         id: String,
     },
-    /// Streams a container's output from now on, in Docker's multiplexed frames, or raw for a terminal. The reply carries
-    /// a socket to read it from.
+    /// Streams a container's output from now on; see [`Reply::Attached`]. This supervisor reads
+    /// only `id`, but those up to release 0.6.0 need the other fields too.
     Attach {
         id: String,
         stdout: bool,
         stderr: bool,
-        /// The client understands [`Reply::Attached`].
-        #[serde(default)]
+        /// Always set: the client understands [`Reply::Attached`].
         resumable: bool,
     },
     /// Starts a process in a running container, and replies when its command runs. Like [`Request::Exec`], it is never
@@ -119,7 +118,7 @@ pub(crate) enum Request {
     /// Switches to another executable, in the same process and with the same children.
     Upgrade {
         exe: std::path::PathBuf,
-        /// The new executable supports [`Request::StartSession`] and adopts running sessions.
+        /// Always set. Otherwise, a supervisor up to release 0.6.0 would kill the running sessions.
         #[serde(default)]
         adopts_sessions: bool,
     },
@@ -136,9 +135,6 @@ pub(crate) enum Reply {
         /// See [`build_of`].
         #[serde(default)]
         build: String,
-        /// The supervisor supports [`Request::Exec`]. Only daemons before protocol 4 need to check.
-        #[serde(default)]
-        exec: bool,
     },
     /// Carries the descriptors of [`Reply::Held`] and the network namespace.
     Created {

@@ -175,7 +175,6 @@ impl Inner {
             pid,
             protocol,
             build,
-            ..
         } = reply
         else {
             return Err(OpenError::Protocol);

@@ -7,14 +7,9 @@ use std::os::unix::net::UnixStream;
 use super::replay;
 use crate::state::Stream;
 
+/// A client is sent exactly the frames of the replay file, and then [`replay::END`].
 pub(super) struct Client {
     pub(super) socket: UnixStream,
-    /// The streams it reads.
-    pub(super) streams: [bool; 2],
-    /// Output comes from a terminal, and is sent without frames.
-    pub(super) terminal: bool,
-    /// It is sent exactly the frames of the replay file, and then [`replay::END`].
-    pub(super) resumable: bool,
     pub(super) queue: VecDeque<u8>,
     /// The client is waiting for epoll to report that its socket is writable.
     pub(super) waits: bool,
@@ -24,9 +19,7 @@ pub(super) struct Client {
 
 impl Client {
     pub(super) fn push(&mut self, stream: Stream, bytes: &[u8]) {
-        if !self.terminal {
-            self.queue.extend(replay::header(stream, bytes.len()));
-        }
+        self.queue.extend(replay::header(stream, bytes.len()));
         self.queue.extend(bytes);
     }
 

@@ -25,12 +25,7 @@ const RESUME: usize = LIMIT / 2;
 
 impl Server {
     /// Registers a client of a container. The reply carries the other end of its socket.
-    pub(super) fn attach(
-        &mut self,
-        id: &str,
-        streams: [bool; 2],
-        resumable: bool,
-    ) -> Result<(Reply, Vec<OwnedFd>), Failure> {
+    pub(super) fn attach(&mut self, id: &str) -> Result<(Reply, Vec<OwnedFd>), Failure> {
         let failed =
             |error: io::Error| Failure::Step(format!("failed to attach to the container: {error}"));
         let owner = self.key(id)?;
@@ -50,12 +45,7 @@ impl Server {
             .and_then(|()| ours.shutdown(Shutdown::Read));
         prepared.map_err(failed)?;
         let terminal = container.record.terminal;
-        let mut answer = (Reply::Descriptors, vec![theirs.into()]);
-        if resumable {
-            let (start, file) = container.output.share_replay().map_err(failed)?;
-            answer.0 = Reply::Attached { start, terminal };
-            answer.1.push(file.into());
-        }
+        let (start, file) = container.output.share_replay().map_err(failed)?;
         let key = self.next_key;
         self.next_key += 1;
         // epoll always reports a hangup.
@@ -65,15 +55,13 @@ impl Server {
         container.clients.push(key);
         let client = Client {
             socket: ours,
-            streams: streams.map(|wanted| wanted || resumable),
-            terminal: terminal && !resumable,
-            resumable,
             queue: VecDeque::new(),
             waits: false,
             container: Some(owner),
         };
         self.clients.insert(key, client);
-        Ok(answer)
+        let fds = vec![theirs.into(), file.into()];
+        Ok((Reply::Attached { start, terminal }, fds))
     }
 
     /// Sends the latest batch to the container's clients.
@@ -86,9 +74,7 @@ impl Server {
         }
         let keys = container.clients.clone();
         for key in keys {
-            if let Some(client) = self.clients.get_mut(&key)
-                && client.streams[stream as usize]
-            {
+            if let Some(client) = self.clients.get_mut(&key) {
                 client.push(stream, self.journal.batch());
                 // Skip the write while the socket is full.
                 if !client.waits {
@@ -168,9 +154,7 @@ impl Server {
         for key in std::mem::take(&mut container.clients) {
             if let Some(client) = self.clients.get_mut(&key) {
                 client.container = None;
-                if client.resumable {
-                    client.queue.extend(END);
-                }
+                client.queue.extend(END);
                 self.send_to(key);
             }
         }

@@ -20,29 +20,14 @@ use super::journal::Output;
 use super::log::note;
 use crate::cgroup::{Cgroup, CgroupHost};
 use crate::paths::ContainerPaths;
-use crate::plan::{Layer, LogConfig, Plan};
+use crate::plan::{Layer, LogConfig};
 use crate::process_info;
 use crate::protocol::Failure;
 use crate::state::{ContainerState, ExitStatus, Phase, Started, Stream};
 
-/// The latest version of the record format.
+/// The version of the record format. A supervisor does not adopt a container whose record has a
+/// later version, because it could misread it.
 pub(super) const RECORD_VERSION: u32 = 5;
-
-/// Returns the oldest version that can represent a record, so that an older supervisor skips only records that it would
-/// misread. Since version 2, the cgroups need not be named after the container's id. Since version 3, the layer may be
-/// kept (an older daemon would delete it), processes may outlive the first one, and the cgroups may have any path. Since
-/// version 4, the first process need not be the supervisor's child. Since version 5, exec processes may have to enter a user
-/// namespace.
-pub(super) fn record_version(plan: &Plan, in_sandbox: bool) -> u32 {
-    match plan {
-        _ if plan.namespaces.remap.is_some() => 5,
-        _ if plan.other.is_some() => 4,
-        _ if plan.layer == Layer::Kept || plan.group.is_some() => 3,
-        _ if !plan.namespaces.owns(libc::CLONE_NEWPID) => 3,
-        _ if in_sandbox => 2,
-        _ => 1,
-    }
-}
 
 /// A container's state on disk. Records of other versions must stay readable, so new fields have defaults.
 #[derive(Clone, Debug, Serialize, Deserialize)]

@@ -220,7 +220,6 @@ fn create_in_sandbox(
     mut sandbox: Sandbox,
 ) -> Result<Container, Failure> {
     let mut record = record(plan, made_state);
-    record.version = container::record_version(plan, true);
     record.pid = sandbox.pid;
     record.start_time = sandbox.start_time;
     let relay = plan.process.terminal.then(|| relay::start(&sandbox.paths));
@@ -254,7 +253,7 @@ fn create_in_sandbox(
 
 fn record(plan: &Plan, made_state: bool) -> Record {
     Record {
-        version: container::record_version(plan, false),
+        version: container::RECORD_VERSION,
         id: plan.id.clone(),
         pid: 0,
         start_time: 0,

@@ -43,7 +43,6 @@ impl Server {
                     pid: std::process::id(),
                     protocol: PROTOCOL,
                     build: self.build.clone(),
-                    exec: true,
                 })
             }
             Request::Create(plan) => return self.create(waiter, &plan),
@@ -83,28 +82,19 @@ impl Server {
                 }
                 None => Some(Reply::Done),
             },
-            Request::Attach {
-                id,
-                stdout,
-                stderr,
-                resumable,
-            } => return self.attach(&id, [stdout, stderr], resumable).map(Some),
+            Request::Attach { id, .. } => return self.attach(&id).map(Some),
             Request::Delete { id } => self.delete(waiter, &id)?,
             Request::Exec { id, plan } => self.exec(waiter, &id, &plan).map(|()| None)?,
             Request::StartSession { id, plan } => {
                 self.start_session(waiter, &id, &plan).map(|()| None)?
             }
             Request::WaitForSession(session) => self.wait_for_session(waiter, session)?,
-            Request::Upgrade {
-                exe,
-                adopts_sessions,
-            } => {
+            Request::Upgrade { exe, .. } => {
                 access(&exe, Access::EXEC_OK)
                     .map_err(|errno| failed(&format!("execute {}", exe.display()), errno))?;
                 self.upgrade = Some(exe);
-                self.successor_adopts_sessions = adopts_sessions;
                 self.kill_execs(|_| true);
-                self.kill_sessions_for(adopts_sessions);
+                self.kill_starting_sessions();
                 Some(Reply::Done)
             }
             Request::Shutdown => {

@@ -131,9 +131,6 @@ pub(super) struct Server {
     pub(super) stopping: bool,
     /// The executable to upgrade to.
     pub(super) upgrade: Option<PathBuf>,
-    /// Whether the new executable adopts sessions. An older release would not reap their processes, which are its
-    /// children, so their containers would never exit.
-    pub(super) successor_adopts_sessions: bool,
     /// Kept open while we are the supervisor; `None` when it was inherited over an upgrade.
     pub(super) lock: Option<fs::File>,
     /// The running build; see [`crate::protocol::build_of`].
@@ -166,7 +163,6 @@ impl Server {
             unfinished,
             stopping: false,
             upgrade: None,
-            successor_adopts_sessions: false,
             lock: None,
             build: build_of(Path::new("/proc/self/exe"))?,
             arguments: Vec::new(),

@@ -182,16 +182,14 @@ impl Server {
     /// Whether an upgrade now would lose track of a session.
     pub(super) fn is_starting_sessions(&self) -> bool {
         let mut sessions = self.sessions.values();
-        sessions.any(|session| {
-            session.starting.is_some() || session.pidfd.is_some() && !self.successor_adopts_sessions
-        })
+        sessions.any(|session| session.starting.is_some())
     }
 
     /// Kills the sessions that would delay an upgrade, such as a process that never executes its command.
-    pub(super) fn kill_sessions_for(&self, adopts_sessions: bool) {
+    pub(super) fn kill_starting_sessions(&self) {
         let sessions = self.sessions.values();
         sessions
-            .filter(|session| session.starting.is_some() || !adopts_sessions)
+            .filter(|session| session.starting.is_some())
             .for_each(Session::kill);
     }
 

@@ -2,11 +2,17 @@
 //!
 //! The calls go to systemd's private socket as D-Bus messages (D-Bus specification, "Message Protocol"). Each is a
 //! single call to `org.freedesktop.systemd1.Manager`, so no bus is needed.
+//!
+//! zbus only encodes the calls. Its connections may start a thread, and this process must have only
+//! one when it clones a container.
 
 use std::fs;
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::os::unix::net::UnixStream;
 use std::time::{Duration, Instant};
+
+use serde::Serialize;
+use zbus::{DynamicType, Message, Variant};
 
 use super::error::{BundleError, Context};
 use super::properties::{Property, Value};
@@ -16,6 +22,8 @@ const SOCKET: &str = "/run/systemd/private";
 
 /// The timeout for systemd's reply, and then for the scope to appear.
 const TIMEOUT: Duration = Duration::from_secs(25);
+
+type Properties<'a> = Vec<(&'a str, Variant<'a>)>;
 
 /// The scope of a container.
 #[derive(Debug, PartialEq, Eq)]
@@ -76,31 +84,24 @@ impl Scope {
     /// Creates the scope, with a process in it.
     pub(super) fn start(&self, pid: u32, limits: &[Property]) -> Result<(), BundleError> {
         let what = format_args!("create the systemd unit {}", self.unit);
-        let mut call = Body::default();
-        call.text(&self.unit);
-        call.text("replace");
-        call.array(8, |properties| {
-            properties.property("Description", "s", |value| value.text("Container"));
-            properties.property("Slice", "s", |value| value.text(&self.slice));
-            properties.property("PIDs", "au", |value| {
-                value.array(4, |pids| pids.number(pid));
-            });
-            properties.property("Delegate", "b", |value| value.number(1));
-            properties.property("DefaultDependencies", "b", |value| value.number(0));
-            for name in [
-                "CPUAccounting",
-                "IOAccounting",
-                "MemoryAccounting",
-                "TasksAccounting",
-            ] {
-                properties.property(name, "b", |value| value.number(1));
-            }
+        let mut properties = vec![
+            ("Description", Variant::from("Container")),
+            ("Slice", self.slice.as_str().into()),
+            ("PIDs", vec![pid].into()),
+            ("Delegate", true.into()),
+            ("DefaultDependencies", false.into()),
+            ("CPUAccounting", true.into()),
+            ("IOAccounting", true.into()),
+            ("MemoryAccounting", true.into()),
+            ("TasksAccounting", true.into()),
             // systemd must also unload the unit if the container's processes were killed.
-            properties.property("CollectMode", "s", |value| value.text("inactive-or-failed"));
-            properties.limits(limits);
-        });
-        call.array(8, |_| {});
-        manager("StartTransientUnit", "ssa(sv)a(sa(sv))", &call.bytes).context(what)?;
+            ("CollectMode", "inactive-or-failed".into()),
+        ];
+        properties.extend(variants(limits));
+        let other_units: &[(&str, Properties<'_>)] = &[];
+        let arguments = (&self.unit, "replace", properties, other_units);
+        manager("StartTransientUnit", &arguments).context(what)?;
+
         // The reply only confirms that the job was queued.
         let file = format!("/proc/{pid}/cgroup");
         let deadline = Instant::now() + TIMEOUT;
@@ -120,24 +121,32 @@ pub(super) fn set_properties(unit: &str, limits: &[Property]) -> Result<(), Bund
     if limits.is_empty() {
         return Ok(());
     }
-    let mut call = Body::default();
-    call.text(unit);
-    call.number(1); // runtime only
-    call.array(8, |properties| properties.limits(limits));
-    manager("SetUnitProperties", "sba(sv)", &call.bytes)
+    let runtime_only = true;
+    manager("SetUnitProperties", &(unit, runtime_only, variants(limits)))
         .context(format_args!("set the limits of {unit} in systemd"))
 }
 
 /// Stops a unit. It has no processes, so systemd may have stopped it already.
 pub(super) fn forget(unit: &str) {
-    let mut call = Body::default();
-    call.text(unit);
-    call.text("replace");
-    let _ = manager("StopUnit", "ss", &call.bytes);
+    let _ = manager("StopUnit", &(unit, "replace"));
+}
+
+fn variants(limits: &[Property]) -> Properties<'_> {
+    let variants = limits.iter().map(|(name, value)| match value {
+        Value::Number(number) => (*name, number.into()),
+        Value::Mask(mask) => (*name, mask.into()),
+    });
+    variants.collect()
 }
 
 /// Calls a method of systemd's manager, and waits for the answer.
-fn manager(method: &str, signature: &str, body: &[u8]) -> io::Result<()> {
+fn manager(method: &str, arguments: &(impl Serialize + DynamicType)) -> io::Result<()> {
+    let call = Message::method_call("/org/freedesktop/systemd1", method)
+        .interface("org.freedesktop.systemd1.Manager")
+        .destination("org.freedesktop.systemd1")
+        .build(arguments)
+        .map_err(io::Error::other)?;
+
     let mut socket = UnixStream::connect(SOCKET)?;
     socket.set_read_timeout(Some(TIMEOUT))?;
     let user = rustix::process::getuid().as_raw().to_string();
@@ -154,41 +163,15 @@ fn manager(method: &str, signature: &str, body: &[u8]) -> io::Result<()> {
         )));
     }
     socket.write_all(b"BEGIN\r\n")?;
-    socket.write_all(&message(method, signature, body))?;
+    socket.write_all(call.data())?;
     while !is_answer(&mut reader)? {}
     Ok(())
 }
 
-fn message(method: &str, signature: &str, body: &[u8]) -> Vec<u8> {
-    const CALL: u8 = 1;
-    let mut header = Body::default();
-    header.bytes.extend([b'l', CALL, 0, 1]);
-    header.number(u32::try_from(body.len()).expect("a call is short"));
-    header.number(1); // its number on this connection
-    header.array(8, |fields| {
-        for (code, kind, value) in [
-            (1, "o", "/org/freedesktop/systemd1"),
-            (2, "s", "org.freedesktop.systemd1.Manager"),
-            (3, "s", method),
-            (6, "s", "org.freedesktop.systemd1"),
-            (8, "g", signature),
-        ] {
-            fields.align(8);
-            fields.bytes.push(code);
-            fields.signature(kind);
-            if kind == "g" {
-                fields.signature(value);
-            } else {
-                fields.text(value);
-            }
-        }
-    });
-    header.align(8);
-    header.bytes.extend(body);
-    header.bytes
-}
-
 /// Reads a message. Returns `true` for the reply to the call, and `false` for any other message.
+///
+/// zbus cannot decode these messages: on its private socket, systemd gives its well-known name as
+/// the sender, and zbus accepts only unique names there.
 fn is_answer(socket: &mut impl Read) -> io::Result<bool> {
     const RETURN: u8 = 2;
     const ERROR: u8 = 3;
@@ -222,72 +205,6 @@ fn is_answer(socket: &mut impl Read) -> io::Result<bool> {
     }
 }
 
-/// Values in the D-Bus wire format, each aligned to its size.
-#[derive(Default)]
-struct Body {
-    bytes: Vec<u8>,
-}
-
-impl Body {
-    fn align(&mut self, to: usize) {
-        self.bytes.resize(self.bytes.len().next_multiple_of(to), 0);
-    }
-
-    /// Writes a number or a boolean.
-    fn number(&mut self, value: u32) {
-        self.align(4);
-        self.bytes.extend(value.to_le_bytes());
-    }
-
-    fn text(&mut self, text: &str) {
-        self.number(u32::try_from(text.len()).expect("a name is short"));
-        self.bytes.extend(text.bytes());
-        self.bytes.push(0);
-    }
-
-    fn signature(&mut self, text: &str) {
-        self.bytes
-            .push(u8::try_from(text.len()).expect("a signature is short"));
-        self.bytes.extend(text.bytes());
-        self.bytes.push(0);
-    }
-
-    /// An array, whose elements are aligned to `to`.
-    fn array(&mut self, to: usize, fill: impl FnOnce(&mut Self)) {
-        self.number(0);
-        let length_at = self.bytes.len() - 4;
-        // The padding before the first element is not part of the length.
-        self.align(to);
-        let start = self.bytes.len();
-        fill(self);
-        let length = u32::try_from(self.bytes.len() - start).expect("an array is short");
-        self.bytes[length_at..length_at + 4].copy_from_slice(&length.to_le_bytes());
-    }
-
-    /// Elements of an `a(sv)`.
-    fn limits(&mut self, limits: &[Property]) {
-        for (name, value) in limits {
-            match value {
-                Value::Number(number) => self.property(name, "t", |body| {
-                    body.align(8);
-                    body.bytes.extend(number.to_le_bytes());
-                }),
-                Value::Mask(mask) => self.property(name, "ay", |body| {
-                    body.array(1, |body| body.bytes.extend(mask));
-                }),
-            }
-        }
-    }
-
-    /// An element of an `a(sv)`.
-    fn property(&mut self, name: &str, signature: &str, value: impl FnOnce(&mut Self)) {
-        self.align(8);
-        self.text(name);
-        self.signature(signature);
-        value(self);
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -318,57 +235,33 @@ mod tests {
     }
 
     #[test]
-    fn method_calls_to_systemd_are_encoded_in_the_dbus_wire_format() {
-        let mut body = Body::default();
-        body.text("a.scope");
-        body.array(8, |list| {
-            list.property("PIDs", "au", |value| value.array(4, |v| v.number(7)));
-        });
+    fn limits_have_the_dbus_types_that_systemd_expects() {
+        let limits = [("A", Value::Number(7)), ("B", Value::Mask(vec![5]))];
+        let call = Message::method_call("/", "Call").build(&variants(&limits));
         let expected: &[u8] = &[
-            7, 0, 0, 0, b'a', b'.', b's', b'c', b'o', b'p', b'e',
-            0, // the text ends with a zero
-            24, 0, 0, 0, // the array's length, without what aligns its first element
-            4, 0, 0, 0, b'P', b'I', b'D', b's', 0, 2, b'a', b'u', 0, 0, 0, 0, // its type
-            4, 0, 0, 0, 7, 0, 0, 0,
-        ];
-        assert_eq!(body.bytes, expected);
-        let message = message("Call", "s", &body.bytes);
-        assert_eq!(message[..4], [b'l', 1, 0, 1]);
-        assert_eq!(message[4..8], [40, 0, 0, 0]);
-        assert_eq!((message.len() - 40) % 8, 0);
-        assert!(message.ends_with(expected));
-    }
-
-    #[test]
-    fn dbus_messages_to_systemd_have_the_correct_padding() {
-        let mut body = Body::default();
-        body.limits(&[("A", Value::Number(7)), ("B", Value::Mask(vec![5]))]);
-        let expected: &[u8] = &[
+            41, 0, 0, 0, 0, 0, 0, 0, // the array's length, padding
             1, 0, 0, 0, b'A', 0, 1, b't', 0, 0, 0, 0, 0, 0, 0, 0, // name, type, padding
             7, 0, 0, 0, 0, 0, 0, 0, // value
             1, 0, 0, 0, b'B', 0, 2, b'a', b'y', 0, 0, 0, 1, 0, 0, 0, 5,
         ];
-        assert_eq!(body.bytes, expected);
+        assert_eq!(call.unwrap().body().data().bytes(), expected);
     }
 
     #[test]
     fn the_dbus_client_distinguishes_error_replies_from_successful_replies_and_signals() {
-        let message = |kind: u8, text: &str| {
-            let mut body = Body::default();
-            body.text(text);
-            let mut bytes = vec![b'l', kind, 0, 1];
-            bytes.extend(
-                u32::try_from(body.bytes.len())
-                    .expect("short")
-                    .to_le_bytes(),
-            );
-            bytes.extend([1, 0, 0, 0, 3, 0, 0, 0, 9, 9, 9, 0, 0, 0, 0, 0]);
-            bytes.extend(body.bytes);
-            bytes
+        let call = Message::method_call("/", "Call").build(&()).unwrap();
+        let read = |message: zbus::message::Builder<'_>, text: &str| {
+            // zbus refuses to encode systemd's sender too, so replace a name of the same length.
+            let message = message.sender(":rg.freedesktop.systemd1").build(&text);
+            let mut bytes = message.unwrap().data().to_vec();
+            let sender = bytes.windows(3).position(|name| name == b":rg").unwrap();
+            bytes[sender] = b'o';
+            is_answer(&mut bytes.as_slice())
         };
-        assert!(is_answer(&mut message(2, "done").as_slice()).expect("an answer"));
-        assert!(!is_answer(&mut message(4, "news").as_slice()).expect("a signal"));
-        let error = is_answer(&mut message(3, "Unit exists").as_slice()).expect_err("an error");
-        assert_eq!(error.to_string(), "Unit exists");
+
+        assert!(read(Message::method_return(&call.header()), "done").unwrap());
+        assert!(!read(Message::signal("/", "a.b", "News"), "news").unwrap());
+        let error = read(Message::error(&call.header(), "a.Exists"), "Unit exists");
+        assert_eq!(error.unwrap_err().to_string(), "Unit exists");
     }
 }

@@ -22,6 +22,7 @@ mod errors;
 mod id_map;
 mod idle_memory;
 mod log_view;
+mod mountinfo;
 pub mod oci;
 mod paths;
 mod plan;

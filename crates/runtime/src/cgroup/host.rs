@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use super::error::{CgroupError, failed};
 use super::group::{Cgroup, INNER, make_dir, move_processes, open_dir, pids};
 use super::{background, device, write};
+use crate::mountinfo;
 use crate::plan::{DeviceRule, Limits};
 use crate::sys::bpf;
 
@@ -80,7 +81,7 @@ impl CgroupHost {
     /// inside a container or cgroup namespace, groups are created below the visible root.
     pub(crate) fn find(parent: &str) -> Result<Self, CgroupError> {
         let path = Path::new("/proc/self/mountinfo");
-        let text = fs::read_to_string(path).map_err(failed("read", path))?;
+        let text = fs::read(path).map_err(failed("read", path))?;
         let (v2, v1) = visible_mounts(&text);
         let v2 = match v2 {
             None => None,
@@ -443,7 +444,7 @@ fn move_processes_to_leaf(group: &Path) -> Result<(), CgroupError> {
 
 /// Like [`parse_mounts`], but omits the hierarchies that another mount hides. A user namespace
 /// cannot unmount the host's hierarchies, so it covers them.
-pub(super) fn visible_mounts(text: &str) -> (Option<PathBuf>, HashMap<String, PathBuf>) {
+pub(super) fn visible_mounts(text: &[u8]) -> (Option<PathBuf>, HashMap<String, PathBuf>) {
     let (mut v2, mut v1) = parse_mounts(text);
     if crate::is_in_user_namespace() {
         v2 = v2.filter(|root| root.exists());
@@ -453,23 +454,16 @@ pub(super) fn visible_mounts(text: &str) -> (Option<PathBuf>, HashMap<String, Pa
 }
 
 /// Parses mountinfo text (proc(5)). Returns the v2 mount point and the mount point of each v1 controller.
-fn parse_mounts(text: &str) -> (Option<PathBuf>, HashMap<String, PathBuf>) {
+fn parse_mounts(text: &[u8]) -> (Option<PathBuf>, HashMap<String, PathBuf>) {
     let (mut v2, mut v1) = (None, HashMap::new());
-    for line in text.lines() {
-        let Some((mount, filesystem)) = line.split_once(" - ") else {
-            continue;
-        };
-        let Some(point) = mount.split(' ').nth(4) else {
-            continue;
-        };
-        let mut fields = filesystem.split(' ');
-        match fields.next() {
-            Some("cgroup2") if v2.is_none() => v2 = Some(PathBuf::from(point)),
-            Some("cgroup") => {
-                let options = fields.nth(1).unwrap_or_default();
+    for mount in mountinfo::parse(text) {
+        match mount.kind {
+            b"cgroup2" if v2.is_none() => v2 = Some(mount.target),
+            b"cgroup" => {
+                let options = String::from_utf8_lossy(mount.options);
                 for controller in options.split(',').filter(|word| CONTROLLERS.contains(word)) {
                     v1.entry(controller.to_owned())
-                        .or_insert_with(|| PathBuf::from(point));
+                        .or_insert_with(|| mount.target.clone());
                 }
             }
             _ => {}
@@ -484,7 +478,8 @@ mod tests {
 
     #[test]
     fn hybrid_and_unified_cgroup_layouts_are_recognised_in_mountinfo() {
-        let hybrid = "\
+        let hybrid = b"\
+34 31 8:1 / /media/caf\xe9 rw - vfat /dev/sda1 rw\n\
 35 31 0:29 / /sys/fs/cgroup/memory rw,relatime - cgroup cgroup rw,memory\n\
 36 31 0:30 / /sys/fs/cgroup/cpu,cpuacct rw - cgroup cgroup rw,cpu,cpuacct\n\
 40 31 0:37 / /sys/fs/cgroup/systemd rw,relatime - cgroup cgroup rw,name=systemd\n\
@@ -494,7 +489,7 @@ mod tests {
         assert_eq!(v1.len(), 4);
         assert_eq!(v1["cpuacct"], Path::new("/sys/fs/cgroup/cpu,cpuacct"));
         let (v2, v1) =
-            parse_mounts("30 23 0:26 / /sys/fs/cgroup rw shared:9 - cgroup2 cgroup2 rw\n");
+            parse_mounts(b"30 23 0:26 / /sys/fs/cgroup rw shared:9 - cgroup2 cgroup2 rw\n");
         assert_eq!(v2.as_deref(), Some(Path::new("/sys/fs/cgroup")));
         assert!(v1.is_empty());
     }

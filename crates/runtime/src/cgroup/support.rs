@@ -27,7 +27,7 @@ pub struct LimitSupport {
 impl LimitSupport {
     /// Inspects this machine's cgroup trees. If none is readable, no limit is supported.
     pub fn of_kernel() -> Self {
-        let mounts = fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
+        let mounts = fs::read("/proc/self/mountinfo").unwrap_or_default();
         let (v2, v1) = visible_mounts(&mounts);
         Self::of_trees(v2.as_deref(), &v1)
     }

@@ -6,7 +6,6 @@
 use std::fs::{self, File};
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
-use std::os::unix::ffi::OsStringExt;
 use std::path::{Path, PathBuf};
 
 use nix::sched::{CloneFlags, setns, unshare};
@@ -17,6 +16,7 @@ use rustix::mount::{
 
 use super::error::{HostMountError, OpenError};
 use super::runtime::Runtime;
+use crate::mountinfo::{self, Mount};
 use crate::sys::mount::{CLONE, MountAttributes, parse_propagation, set_attributes};
 
 /// A file system to mount on a directory of the node.
@@ -152,8 +152,8 @@ fn below(directory: &Path, process: &str) -> io::Result<Vec<PathBuf>> {
 
 /// Returns the mount points below the canonical path `real`, with that prefix replaced by `directory`.
 fn within(mountinfo: &[u8], real: &Path, directory: &Path) -> Vec<PathBuf> {
-    let below = |target: PathBuf| Some(target.strip_prefix(real).ok()?.to_owned());
-    let below = targets(mountinfo).filter_map(below);
+    let below = |mount: Mount<'_>| Some(mount.target.strip_prefix(real).ok()?.to_owned());
+    let below = mountinfo::parse(mountinfo).filter_map(below);
     let below = below.filter(|path| !path.as_os_str().is_empty());
     below.map(|path| directory.join(path)).collect()
 }
@@ -277,28 +277,6 @@ impl MountOptions {
     }
 }
 
-/// The fifth field of each line of `/proc/PID/mountinfo`, where some bytes are written in octal (proc_pid_mountinfo(5)).
-fn targets(mountinfo: &[u8]) -> impl Iterator<Item = PathBuf> {
-    let lines = mountinfo.split(|byte| *byte == b'\n');
-    lines
-        .filter_map(|line| line.split(|byte| *byte == b' ').nth(4))
-        .map(unescaped)
-}
-
-/// Decodes the kernel's octal escapes in a path, such as those of spaces.
-pub(super) fn unescaped(field: &[u8]) -> PathBuf {
-    let mut path = Vec::with_capacity(field.len());
-    let mut rest = field;
-    while let Some((&byte, after)) = rest.split_first() {
-        let digits = after.get(..3).filter(|_| byte == b'\\');
-        let code = digits.and_then(|digits| std::str::from_utf8(digits).ok());
-        let code = code.and_then(|digits| u8::from_str_radix(digits, 8).ok());
-        path.push(code.unwrap_or(byte));
-        rest = if code.is_some() { &after[3..] } else { after };
-    }
-    PathBuf::from(std::ffi::OsString::from_vec(path))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -321,14 +299,6 @@ mod tests {
             (words.propagation, words.data),
             (Some(spread), String::new())
         );
-    }
-
-    #[test]
-    fn mount_points_are_parsed_from_the_kernel_format() {
-        let text = b"36 35 98:0 /mnt1 /a\\040b/c rw,noatime master:1 - ext3 /dev/root rw\n\
-                     37 35 98:0 / /\\134x rw - tmpfs none rw\n";
-        let found: Vec<PathBuf> = targets(text).collect();
-        assert_eq!(found, [Path::new("/a b/c"), Path::new("/\\x")]);
     }
 
     #[test]

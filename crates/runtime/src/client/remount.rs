@@ -1,15 +1,18 @@
 //! Remounts files that were replaced while containers had them mounted, such as the daemon's socket after a restart.
 
+use std::ffi::OsStr;
 use std::io;
 use std::os::fd::AsFd;
+use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
 use rustix::fs::CWD;
 use rustix::mount::{self, MoveMountFlags, UnmountFlags};
 
 use super::error::OperationError;
-use super::host_mount::{enter, unescaped};
+use super::host_mount::enter;
 use super::runtime::Runtime;
+use crate::mountinfo;
 use crate::state::Phase;
 use crate::sys::mount::{CLONE, MountAttributes, set_attributes};
 
@@ -54,13 +57,11 @@ impl Runtime {
 /// Returns the mount points whose source is a deleted file with the path of `file`. The kernel reports each source path
 /// relative to its own filesystem, which may be mounted anywhere.
 fn of_earlier(mountinfo: &[u8], file: &Path) -> Vec<PathBuf> {
-    let lines = mountinfo.split(|byte| *byte == b'\n');
-    let earlier = lines.filter_map(|line| {
-        let mut fields = line.split(|byte| *byte == b' ').skip(3);
-        let (root, target) = (fields.next()?, fields.next()?);
-        let gone = unescaped(root.strip_suffix(b"//deleted")?);
-        let gone = gone.strip_prefix("/").ok()?;
-        file.ends_with(gone).then(|| unescaped(target))
+    let earlier = mountinfo::parse(mountinfo).filter_map(|mount| {
+        let root = mount.root.as_os_str().as_bytes();
+        let gone = root.strip_suffix(b"//deleted")?.strip_prefix(b"/")?;
+        file.ends_with(OsStr::from_bytes(gone))
+            .then_some(mount.target)
     });
     earlier.collect()
 }

@@ -1,4 +1,7 @@
 //! `WireGuard` interfaces, over generic netlink, as linux/{genetlink,wireguard}.h describe them.
+//!
+//! netlink-packet-wireguard 0.5 is not used, because it needs an older, incompatible version of
+//! netlink-packet-core.
 
 use std::{collections::BTreeMap, fmt, net::SocketAddr};
 

@@ -1,4 +1,7 @@
 //! A parser for the PROXY protocol, versions 1 and 2.
+//!
+//! The crate ppp is not used, because it rejects a valid header that has arrived only up to the
+//! space before its last port.
 
 use std::net::IpAddr;
 

@@ -2,35 +2,24 @@
 //!
 //! Compose runs no shell, and silently drops everything from the first shell operator on. Published
 //! files rely on that: the program would reject `&&` as an argument. An operator inside a word is
-//! kept, as in release 0.3.0, because it may be part of a password or URL.
+//! kept, because it may be part of a password or URL.
 
 use super::{
     check::Warnings,
     node::{Data, Entry, Node},
-    report::Report,
 };
-use crate::syntax::ShellWords;
 
-pub(super) fn apply(root: &mut Node, warnings: &mut Warnings, report: &mut Report) {
+pub(super) fn apply(root: &mut Node, warnings: &mut Warnings) {
     let sections = entries(root).filter(|section| section.key == "services");
     let services = sections.flat_map(|section| entries(&mut section.value));
-    let settings = services
-        .flat_map(|service| std::iter::repeat(&service.key).zip(entries(&mut service.value)));
 
-    for (service, entry) in settings {
+    for entry in services.flat_map(|service| entries(&mut service.value)) {
         let ("command" | "entrypoint", Data::Text(text)) = (&*entry.key, &mut entry.value.data)
         else {
             continue;
         };
 
         let (rewritten, warning) = rewrite(text);
-        if let (Ok(ShellWords(new)), Ok(ShellWords(whole))) = (rewritten.parse(), text.parse())
-            && new != whole
-        {
-            report
-                .rewritten_commands
-                .push((service.clone(), new, whole));
-        }
         *text = rewritten;
         if let Some(warning) = warning {
             warnings.add(&entry.key, warning, entry.line);
@@ -45,9 +34,10 @@ fn entries(node: &mut Node) -> impl Iterator<Item = &mut Entry> {
     }
 }
 
-const CUT: &str = "ends at its first unquoted ; & | < or >, as in Compose, unless the service already runs with the rest. To run a shell, use sh -c '...'";
+const CUT: &str =
+    "ends at its first unquoted ; & | < or >, as in Compose. To run a shell, use sh -c '...'";
 const KEPT: &str = "has ; & | < or > inside a word, where Compose would end it. Quote the word";
-/// Release 0.3.0 skipped comments, so passing them on would break files that work.
+/// A comment is skipped, because the program would otherwise get it as arguments.
 const COMMENT: &str =
     "has a # comment, which Compose would pass as arguments. Quote the # to keep it";
 
@@ -96,6 +86,7 @@ fn rewrite(text: &str) -> (String, Option<&'static str>) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::syntax::ShellWords;
 
     #[test]
     fn a_command_ends_at_its_first_unquoted_operator() {

@@ -151,7 +151,7 @@ impl File<'_> {
         }
         faults.add(check(&mut root, self.is_project, &mut warnings));
         if self.is_project {
-            super::command_line::apply(&mut root, &mut warnings, report);
+            super::command_line::apply(&mut root, &mut warnings);
             let invalid = check_builds(&root, &mut warnings);
             super::project_keys::warn_invalid_values(&root, &mut warnings);
             report.unparsed(&invalid);

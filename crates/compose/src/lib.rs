@@ -94,8 +94,6 @@ pub struct Sources {
     pub project_directory: Option<String>,
     /// Selects the rules of `shoal deploy`.
     is_project: bool,
-    /// The stack's name is only the default of `COMPOSE_PROJECT_NAME`, as in `stack deploy`.
-    pub keeps_name_variable: bool,
     /// The entry of `x-environments` that has set these files.
     chosen: Option<Box<environments::Chosen>>,
     /// `env_file` is an environment's default, which may be missing.
@@ -318,8 +316,7 @@ pub fn load(sources: &Sources, stack: &str, interpolates: bool) -> Result<Loaded
     report.variables.dropped.clone_from(&sources.dropped);
     if !stack.is_empty() {
         environment.set_default(PROJECT_NAME, stack);
-        let overrides = sources.is_project && !sources.keeps_name_variable;
-        environment.project_name = overrides.then(|| stack.to_owned());
+        environment.project_name = sources.is_project.then(|| stack.to_owned());
     }
     // Only Unix shells set the variable.
     if sources.is_project

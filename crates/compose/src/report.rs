@@ -74,8 +74,6 @@ pub struct Report {
     /// In a checkout, the paths that a node mounts in place, and that no commit has changed since.
     pub unchanged_binds: BTreeSet<String>,
     pub mounted: shoal_types::selection::MountedVersions,
-    /// The commands that Compose's rules have changed: the service, the new and the original words.
-    pub rewritten_commands: Vec<(String, Vec<String>, Vec<String>)>,
     /// The keys of the services whose profiles are not active.
     pub inactive: Vec<String>,
     /// Lines to print after the warnings, even if the plan is empty.

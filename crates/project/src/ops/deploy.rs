@@ -65,10 +65,8 @@ impl Start {
         let (mut survey, mut expiry) = read(&name).await;
 
         let project = survey.as_ref().map(|survey| &survey.project);
-        let (stored, deployed) = project
-            .map(|own| (own.stored().to_vec(), &own.existing.services[..]))
-            .unwrap_or_default();
-        let loaded = variables::load(sources, given, first, stored, deployed, notify)?;
+        let stored = project.map(|own| own.stored().to_vec()).unwrap_or_default();
+        let loaded = variables::load(sources, given, first, stored, notify)?;
         // The name in the files may depend on a stored variable.
         if loaded.name != name {
             (survey, expiry) = read(&loaded.name).await;

@@ -1,7 +1,7 @@
 //! Keeps a deployment from repeating an unchanged command with `restart: "no"` or `on-failure`.
 //!
-//! Compose starts such a container again. Release 0.3.0 did not, so a project may rely on a seed
-//! that runs only once.
+//! Compose starts such a container again. On a server, a second run of a seed would duplicate or
+//! overwrite the data that users have stored since.
 
 use std::collections::BTreeMap;
 

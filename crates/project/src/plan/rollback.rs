@@ -18,7 +18,7 @@ use crate::{
         spec::{holds_data, is_compose, mounts},
         step::{Plan, Step, Submission, Until},
     },
-    translate::{host_paths, migrated::edits, renames, route_order, upgraded::NAME_SOURCE},
+    translate::{host_paths, migrated::edits, renames, route_order},
 };
 
 /// Returns the steps, and the names of the record's services in the order of those steps.
@@ -75,9 +75,6 @@ pub fn plan(record: &Record, history: &History, now: &Snapshot) -> Result<(Plan,
             }
 
             spec.task_template.force_update = old.spec.task_template.force_update;
-            if let Some(source) = old.spec.labels.get(NAME_SOURCE) {
-                spec.labels.insert(NAME_SOURCE.to_owned(), source.clone());
-            }
             plan.data
                 .extend(keep_volumes(&mut spec, &old.spec, &storage));
             host_paths::keep(&mut spec, &old.spec);

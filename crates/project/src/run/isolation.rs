@@ -1,8 +1,8 @@
-//! Asks the leader which isolation keys it supports and allows.
+//! Asks the leader about the devices, addresses and loopback ports that a project needs.
 
 use shoal_api_types::{
     client::Client,
-    wire::{self, DeployedService, DeploymentCheck, DeploymentProblem, ErrorCode, ServiceSpec},
+    wire::{self, DeployedService, DeploymentCheck, DeploymentProblem, ServiceSpec},
 };
 use shoal_compose::Loaded;
 
@@ -12,7 +12,7 @@ use crate::{
     model::stack::{NAMESPACE, Stack},
     translate::isolation::{
         facts::{Facts, address},
-        gpu_requests, privileges,
+        gpu_requests,
     },
 };
 
@@ -53,20 +53,6 @@ impl Facts {
                 facts
                     .refused_loopback
                     .extend(problem.map(|problem| (name.clone(), problem.message)));
-            }
-
-            for key in privileges::KEYS {
-                if facts.runs_without(&name, key)
-                    && let Some(spec) = privileges::take(&mut service.clone(), key)
-                    && let Some(problem) = probe(api, &stack, &name, old, spec).await?
-                    && problem.code == Some(ErrorCode::Forbidden)
-                {
-                    facts
-                        .denied
-                        .entry(name.clone())
-                        .or_default()
-                        .push((key, problem.message));
-                }
             }
         }
         Ok(facts)

@@ -33,7 +33,6 @@ use crate::{
     translate::{
         build_inputs::Doubts,
         isolation::facts,
-        paths::updates,
         platforms::Architectures,
         project::{Facts, Translation, translate},
         route_keys::{PAGES, ROLLBACK},
@@ -171,8 +170,6 @@ pub(crate) async fn run(
     }
     let unpulled =
         pull_policy::apply(cx, &loaded, &mut deployment, options.with_registry_auth).await?;
-    let read_only = updates::keep_read_only(&mut deployment.desired, &existing);
-    loaded.report.plan_notes.extend(read_only);
 
     let specs = deployment.desired.services.iter().map(|new| &new.spec);
     let notes = Notes {

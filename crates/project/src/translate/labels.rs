@@ -15,15 +15,14 @@ use shoal_api_types::{
 use shoal_compose::{Loaded, Service};
 use shoal_types::{metadata, spec::Route};
 
-use super::{dormant, traefik::completed};
+use super::traefik::completed;
 use crate::model::{
     existing::{Cluster, Existing},
     stack::Stack,
 };
 
-pub fn apply(loaded: &mut Loaded, existing: &Existing, cluster: Cluster) {
-    let mut members = members(loaded, cluster);
-    dormant::withhold(&mut members, loaded, existing);
+pub fn apply(loaded: &mut Loaded, cluster: Cluster) {
+    let members = members(loaded, cluster);
     let services = &mut loaded.project.services.0;
     let has_own_traefik = services.values().any(is_traefik);
 
@@ -124,7 +123,7 @@ fn routes_of(service: &Service, member: Option<&Member>) -> Result<Vec<Route>, S
             fault: Some(fault), ..
         }) => return Err(fault.clone()),
         Some(member) => traefik::routes(&member.labels),
-        None => traefik::routes_before_changes(&service.labels),
+        None => traefik::routes(&service.labels),
     };
     routes.map_err(|error| error.to_string())
 }
@@ -193,11 +192,7 @@ fn is_traefik(service: &Service) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{
-        model,
-        plan::hazards::{self, view},
-        tests::{desired, load, spec},
-    };
+    use crate::tests::{desired, load, spec};
 
     const SITE: &str = "
   web:
@@ -213,7 +208,7 @@ mod tests {
             reads_traefik_labels,
             ..Cluster::default()
         };
-        apply(&mut loaded, &Existing::default(), cluster);
+        apply(&mut loaded, cluster);
         loaded
     }
 
@@ -378,49 +373,6 @@ mod tests {
 
             assert_eq!(route_of("app", &services).is_some(), has_route, "{owner}");
         }
-    }
-
-    /// Deploys `services` without routes, and again. Returns the routes and hazards of one service.
-    fn redeployed(services: &str, name: &str) -> (usize, Vec<String>) {
-        let old = spec(&desired(&mut applied(services, false)), name).clone();
-        let stored = serde_json::from_value(serde_json::json!({"Spec": old})).unwrap();
-        let existing = Existing {
-            services: vec![stored],
-            ..Existing::default()
-        };
-        let cluster = Cluster {
-            reads_traefik_labels: true,
-            ..Cluster::default()
-        };
-
-        let (_root, mut loaded) = load(&[("compose.yaml", &format!("services:{services}"))]);
-        "s".clone_into(&mut loaded.name);
-        apply(&mut loaded, &existing, cluster);
-        let new = spec(&desired(&mut loaded), name).clone();
-
-        let found = hazards::find(&view::View::of_update(&old, &new));
-        (
-            model::spec::routes(&new).len(),
-            found.into_iter().map(|hazard| hazard.id).collect(),
-        )
-    }
-
-    #[test]
-    fn an_upgrade_publishes_no_service_but_a_login() {
-        let port = "      traefik.http.services.web.loadbalancer.server.port: 80";
-        for other in ["    expose: [80, 90]", "      traefik.port: 80"] {
-            let services = SITE.replace(port, other);
-            assert_eq!(redeployed(&services, "s_web"), (0, vec![]), "{other}");
-
-            let notes = applied(&services, true).report.plan_notes.concat();
-            assert!(notes.contains("without a login"), "{notes}");
-        }
-        assert_eq!(redeployed(SITE, "s_web"), (1, vec![]));
-
-        assert_eq!(redeployed(LOGIN, "s_app"), (1, vec![]));
-        assert_eq!(redeployed(LOGIN, "s_login").1, ["expose:app.test/sso"]);
-        let missing = LOGIN.replace("//login", "//missing");
-        assert_eq!(redeployed(&missing, "s_app"), (0, vec![]));
     }
 
     #[test]

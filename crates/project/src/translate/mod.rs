@@ -35,5 +35,4 @@ pub(crate) mod route_keys;
 pub mod route_order;
 pub(crate) mod subset;
 pub mod traefik;
-pub(crate) mod upgraded;
 pub mod variables;

@@ -14,7 +14,7 @@ use super::{
     labels, migrated, one_shot,
     paths::{self, Uploads, earlier::Earlier},
     platforms::Architectures,
-    pull_policy, rehearse, renames, route_keys, route_order, subset, upgraded, variables,
+    pull_policy, rehearse, renames, route_keys, route_order, subset, variables,
 };
 use crate::{
     error::{Error, Result},
@@ -57,7 +57,7 @@ pub fn translate(loaded: &mut Loaded, facts: &Facts, options: &Options) -> Resul
     let (name, cluster, existing) = (loaded.name.clone(), facts.cluster, &facts.existing);
     let stack = &Stack(&name);
 
-    labels::apply(loaded, existing, cluster);
+    labels::apply(loaded, cluster);
     route_keys::apply(loaded, cluster);
     pull_policy::check(loaded);
     adapt::services(loaded);
@@ -114,7 +114,6 @@ pub fn translate(loaded: &mut Loaded, facts: &Facts, options: &Options) -> Resul
     labels::protect_routes(loaded, stack, existing, cluster);
     route_order::apply(&mut desired.services, &existing.services);
     let by_service = file_modes::apply(loaded, stack, &mut desired, existing);
-    upgraded::keep_commands(&mut desired, existing, stack, &loaded.report);
     loaded
         .report
         .plan_notes

@@ -29,7 +29,7 @@ pub async fn find_missing(
     let read = |assumes_variables| {
         let mut sources = sources.clone();
         sources.assumes_variables = assumes_variables;
-        load(&sources, Some(name), None, stored.clone(), &[], &drop)
+        load(&sources, Some(name), None, stored.clone(), &drop)
     };
     let (loaded, assumed) = (read(false)?, read(true)?);
 

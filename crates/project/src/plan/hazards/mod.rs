@@ -8,6 +8,7 @@ pub(crate) mod data;
 mod directory;
 pub mod discarded;
 pub mod images;
+mod reading;
 pub mod secrets;
 pub(crate) mod servers;
 #[cfg(test)]
@@ -136,6 +137,9 @@ pub fn find(view: &View<'_>) -> Vec<Hazard> {
             hazards.extend(secrets::reverted(view, old, new));
             hazards.extend(access::service_opened(old, new));
             hazards.extend(access::labels_activated(old, new));
+            if view.is_release {
+                hazards.extend(reading::changed(old, new));
+            }
         }
     }
 

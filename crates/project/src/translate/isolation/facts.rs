@@ -21,8 +21,6 @@ pub struct Facts {
     pub cdi_devices: Option<Vec<String>>,
     /// The reasons why the cluster refuses a service's first loopback ports, by the service's name.
     pub refused_loopback: BTreeMap<String, String>,
-    /// The keys that a service runs without and that the token may not use, by the service's name.
-    pub denied: BTreeMap<String, Vec<(&'static str, String)>>,
 }
 
 impl Facts {

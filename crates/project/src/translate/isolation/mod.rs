@@ -7,7 +7,6 @@ pub(crate) mod gpu_requests;
 pub(crate) mod gpus;
 pub(crate) mod network_mode;
 pub(crate) mod ports;
-pub(crate) mod privileges;
 #[cfg(test)]
 mod tests;
 pub(crate) mod translator;
@@ -32,7 +31,6 @@ pub fn apply(loaded: &mut Loaded, facts: &Facts) {
             facts,
             report: &mut loaded.report,
         };
-        translator.omit_denied();
         translator.network_mode(&mut project.networks);
         translator.network_options(&project.networks);
         translator.ports(&project.networks);

@@ -5,10 +5,7 @@ use std::fmt::Display;
 use shoal_compose::{Report, Service};
 use shoal_types::spec::ContainerOptions;
 
-use super::{
-    facts::{Facts, UNAPPLIED},
-    privileges,
-};
+use super::facts::{Facts, UNAPPLIED};
 use crate::model::stack::Stack;
 
 /// Translates one service.
@@ -45,18 +42,6 @@ impl Translator<'_> {
             .or_default();
         keys.extend((!keys.is_empty()).then_some(','));
         keys.push_str(key);
-    }
-
-    pub(crate) fn omit_denied(&mut self) {
-        let denied = self.facts.denied.get(&self.stack.scope(self.name));
-        for (key, why) in denied.into_iter().flatten() {
-            privileges::take(self.service, key);
-            self.mark_unapplied(key);
-            self.warn(key, &format!("has no effect: {why}"));
-            self.note(format_args!(
-                "runs without {key}, which the token may not use"
-            ));
-        }
     }
 
     /// Reports a restriction that cannot be applied. A service that an earlier release deployed

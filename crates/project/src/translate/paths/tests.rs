@@ -3,11 +3,8 @@ use std::fs;
 use shoal_api_types::wire::ServiceSpec;
 use shoal_compose as compose;
 
-use super::{identity, updates::keep_read_only, *};
-use crate::{
-    error::Result,
-    model::{desired, existing, spec},
-};
+use super::{identity, *};
+use crate::{error::Result, model::spec};
 
 const STACK: Stack<'static> = Stack("s");
 
@@ -296,38 +293,6 @@ fn a_local_database_is_not_sent_to_a_deployed_volume() {
         ("data/a", MAX_BYTES),
     ] {
         assert_eq!(deployed.then(&text, &[file]).specs, deployed.specs);
-    }
-}
-
-#[test]
-fn an_upgrade_changes_no_mount_until_the_service_changes() {
-    let text = mounting("./conf:/etc/db");
-    let mut old = first(&text, &[("conf/a", 1)]);
-    // Release 0.4.0 mounted shipped files read-only, and without a rule for updates.
-    let mount = &mut old.specs[0].container_mut().mounts[0];
-    mount.read_only = true;
-    let labels = &mut mount.volume_options.as_mut().unwrap().labels;
-    labels
-        .remove(shoal_types::project_files::UPDATE_LABEL)
-        .unwrap();
-    let mut existing = existing::Existing::default();
-    existing.services.push(shoal_api_types::wire::Service {
-        spec: old.specs[0].clone(),
-        ..Default::default()
-    });
-
-    for (size, is_same) in [(1, true), (2, false)] {
-        let spec = old.then(&text, &[("conf/a", size)]).specs.remove(0);
-        let mut desired = Desired::default();
-        desired.services.push(desired::DesiredService {
-            spec,
-            ..Default::default()
-        });
-        let notes = keep_read_only(&mut desired, &existing);
-        assert_eq!(
-            (desired.services[0].spec == old.specs[0], !notes.is_empty()),
-            (is_same, is_same)
-        );
     }
 }
 

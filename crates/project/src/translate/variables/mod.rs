@@ -18,8 +18,8 @@ use shoal_compose::{
     Loaded, Sources,
     variables::{Uses, find},
 };
+use shoal_types::labels::{NAME_FROM_FLAG, NAME_SOURCE_LABEL};
 
-use super::upgraded;
 use crate::{
     error::{Error, Result},
     model::{
@@ -38,7 +38,6 @@ pub fn load(
     name: Option<&str>,
     first: Option<Loaded>,
     stored: Vec<Variable>,
-    deployed: &[Service],
     notify: &dyn Fn(String),
 ) -> Result<Loaded> {
     let mut sources = sources.clone();
@@ -67,7 +66,14 @@ pub fn load(
         }
     }
 
-    let mut loaded = upgraded::load_project(&sources, name, deployed, notify)?;
+    let mut loaded = shoal_compose::load_with_notices(&sources, name, notify)?;
+    // A hazard compares this label, because the service may have had the variable's value so far.
+    if name.is_some() && loaded.other_name().is_some() {
+        for service in loaded.project.services.0.values_mut() {
+            let labels = &mut service.deploy.labels;
+            labels.insert(NAME_SOURCE_LABEL.to_owned(), NAME_FROM_FLAG.to_owned());
+        }
+    }
     limit_overrides(&mut loaded, stored, notify);
     Ok(loaded)
 }

@@ -56,7 +56,7 @@ volumes: {data: {name: '${COMPOSE_PROJECT_NAME}_data'}}
 
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
-fn an_unchanged_project_keeps_its_tasks_after_an_upgrade() {
+fn files_that_mean_something_else_after_an_upgrade_are_refused_until_they_are_rewritten() {
     let programs = tempfile::tempdir().unwrap();
     let old = release("0.3.0", programs.path());
     let mut cluster = cluster(2, &old);
@@ -73,15 +73,19 @@ fn an_unchanged_project_keeps_its_tasks_after_an_upgrade() {
 
     upgrade(&mut cluster);
     let host = cluster.host(0);
+    let refusal = try_shoal(host, &format!("{deploy} --yes"));
+    for hazard in ["COMPOSE_PROJECT_NAME", "shop_shell:command"] {
+        refused(&refusal, &format!("--accept setting:{hazard}"));
+    }
+    assert_eq!(shoal(host, "stack ps --quiet shop"), tasks);
+
+    let rewritten = PROJECT
+        .replace("${COMPOSE_PROJECT_NAME}", "other")
+        .replace("true && sleep 1000", "['true', '&&', sleep, '1000']");
+    fs::write(host.path("compose.yaml"), rewritten).unwrap();
+    fs::remove_file(host.path(".env")).unwrap();
     let plan = shoal(host, &format!("{deploy} --yes"));
-    contains_all(
-        &plan,
-        &[
-            "keep their placement",
-            "only if it changes",
-            "stays \"other\"",
-        ],
-    );
+    contains_all(&plan, &["keep their placement", "only if it changes"]);
     contains_all(&shoal(host, &deploy), &["No changes"]);
     shoal(host, &format!("{deploy} --yes --rollback"));
     shoal(host, &format!("{deploy} --yes"));

@@ -1,12 +1,12 @@
 //! Requests about the replicas of volumes.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::time::Duration;
 
 use shoal_types::object::Kind;
 use tokio::{sync::oneshot, time::timeout};
 
 use super::{error::ControlError, handle::Control};
-use crate::volumes::replicas::{FailoverError, FailoverPlan, FailoverRequest, ReplicaProgress};
+use crate::volumes::replicas::{FailoverError, FailoverPlan, FailoverRequest};
 
 /// Covers the expiry of a lease, and two attempts to reach a replica.
 const TIMEOUT: Duration = Duration::from_secs(90);
@@ -37,10 +37,5 @@ impl Control {
         Err(ControlError::precondition(format!(
             "volume {name} cannot fail over: {reason}"
         )))
-    }
-
-    /// Returns the measurements of all replicas, by volume. Only the leader has any.
-    pub fn replica_progress(&self) -> BTreeMap<String, Vec<ReplicaProgress>> {
-        self.hub.replicas.progress()
     }
 }

@@ -13,11 +13,7 @@ use shoal_types::{
     ClusterId, Timestamp,
     wire::backup::{Backup, Failure, FailureKind},
 };
-use tokio::{
-    io::{AsyncRead, AsyncWrite},
-    task::spawn_blocking,
-    time::Instant,
-};
+use tokio::{io::AsyncWrite, task::spawn_blocking, time::Instant};
 
 use super::{
     DATA, Restic,
@@ -128,26 +124,6 @@ impl Restic {
             .extend((!blobs.is_empty()).then(|| "/blobs".to_owned()));
         (call.archive, call.blobs) = (Some((name, content)), blobs);
         self.save(call, tags, size).await
-    }
-
-    /// Backs up `input` as the file `name`. Its size is not recorded, so only the result has it.
-    pub async fn backup_stream(
-        &self,
-        name: &str,
-        tags: &Tags,
-        input: impl AsyncRead + Unpin + Send,
-    ) -> Result<Backup, Failure> {
-        let mut call = backup_call(tags, (0, 0))?;
-        let name = name.trim_start_matches('/');
-        call.args
-            .extend(["--stdin".to_owned(), format!("--stdin-filename={name}")]);
-
-        // The input cannot be read again for a second attempt.
-        self.unlock().await?;
-        let output = Box::pin(self.pipe(&call, input, None::<tokio::io::Sink>)).await?;
-
-        let size = (1, output.input_bytes);
-        self.finish(tags, Ok(output), size).await
     }
 
     async fn save(&self, mut call: Call, tags: &Tags, size: Size) -> Result<Backup, Failure> {
@@ -351,9 +327,7 @@ impl Restic {
         check_id(id)?;
         let path = format!("/{}", name.trim_start_matches('/'));
         let call = Call::reading(&["dump", id, &path, "--quiet"]);
-        Box::pin(self.pipe(&call, tokio::io::empty(), Some(output)))
-            .await
-            .map(drop)
+        Box::pin(self.pipe(&call, Some(output))).await.map(drop)
     }
 
     /// Removes the backups with these IDs, if they exist.

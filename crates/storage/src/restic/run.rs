@@ -1,10 +1,10 @@
-//! Runs restic once: relays its input and output, and stops it if it makes no progress.
+//! Runs restic once: relays its output, and stops it if it makes no progress.
 
 use std::{
     fs, io,
     path::PathBuf,
     process::ExitStatus,
-    sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
+    sync::atomic::{AtomicU64, Ordering::Relaxed},
     time::Duration,
 };
 
@@ -19,7 +19,7 @@ use shoal_types::{
     wire::backup::{Failure, FailureKind},
 };
 use tokio::{
-    io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader},
+    io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, BufReader},
     process::{ChildStderr, ChildStdout},
     time,
 };
@@ -38,8 +38,6 @@ use crate::capabilities::RESTORE_FILES;
 const START_TIMEOUT: Duration = Duration::from_mins(1);
 const STALL_TIMEOUT: Duration = Duration::from_mins(5);
 const WORKING_BYTES: u64 = 1 << 20;
-/// The longest pause in restic's input. An image archive starts only after its layers are compressed.
-const INPUT_TIMEOUT: Duration = Duration::from_hours(1);
 /// Less traffic than this is not progress, because retries and locks cause some too.
 const PROGRESS_BYTES: u64 = 64 << 10;
 const WATCH_INTERVAL: Duration = Duration::from_secs(1);
@@ -112,7 +110,6 @@ pub(super) struct Output {
     /// Standard output, without status lines.
     pub(super) text: String,
     pub(super) errors: String,
-    pub(super) input_bytes: u64,
 }
 
 #[derive(Default, Deserialize)]
@@ -129,25 +126,24 @@ struct Counters {
     printed: AtomicU64,
     files: AtomicU64,
     traffic: AtomicU64,
-    /// The node has no input for restic yet, so a pause says nothing about the target.
-    is_awaiting_input: AtomicBool,
 }
 
 impl Restic {
     pub(super) async fn run(&self, call: &Call) -> Result<Output, Failure> {
-        let piped = self.pipe(call, tokio::io::empty(), None::<tokio::io::Sink>);
+        let piped = self.pipe(call, None::<tokio::io::Sink>);
         Box::pin(piped).await
     }
 
-    /// Runs a command with `input`. A `sink` gets its standard output.
+    /// Runs a command. A `sink` gets its standard output.
     pub(super) async fn pipe(
         &self,
         call: &Call,
-        mut input: impl AsyncRead + Unpin + Send,
         sink: Option<impl AsyncWrite + Unpin + Send>,
     ) -> Result<Output, Failure> {
         let mut process = self.start(call).await?;
-        let (child, stdin) = (&mut process.child, &mut process.stdin);
+        // No command reads its input.
+        process.stdin = None;
+        let child = &mut process.child;
         let pid = child.id().expect("the child has not been awaited");
         let mut stdout = child.stdout.take().expect("the output is piped");
         let mut stderr = child.stderr.take().expect("the output is piped");
@@ -160,22 +156,6 @@ impl Restic {
 
         let (mut output, counters) = (Output::default(), Counters::default());
         let (text, errors) = (&mut output.text, &mut output.errors);
-        let input_bytes = &mut output.input_bytes;
-        let feed = async {
-            let mut buffer = vec![0; 64 << 10];
-            while let Some(pipe) = stdin.as_mut() {
-                let length = match read_input(&mut input, &mut buffer, &counters).await {
-                    Ok(length) => length,
-                    Err(error) => return local("read the data to back up", &error),
-                };
-                *input_bytes += length as u64;
-                // A write fails if restic has exited, and its own error explains why.
-                if length == 0 || pipe.write_all(&buffer[..length]).await.is_err() {
-                    *stdin = None;
-                }
-            }
-            std::future::pending::<Failure>().await
-        };
         let read = async {
             let result = match sink {
                 Some(sink) => relay(&mut stdout, sink).await,
@@ -191,7 +171,6 @@ impl Restic {
         };
         let result: Result<ExitStatus, Failure> = tokio::select! {
             result = finish => result,
-            failure = feed => Err(failure),
             limit = self.watch(pid, call, &counters) => {
                 Err(stalled(&self.repository, call.command(), limit, errors))
             }
@@ -354,7 +333,7 @@ impl Restic {
             let files = counters.files.load(Relaxed);
             if traffic >= last_traffic + PROGRESS_BYTES || files != last_files {
                 (last_traffic, last_files, idle) = (traffic, files, Duration::ZERO);
-            } else if !counters.is_awaiting_input.load(Relaxed) && !is_runnable(pid) {
+            } else if !is_runnable(pid) {
                 // On a busy node, deriving the key alone can take a minute.
                 idle += WATCH_INTERVAL;
             }
@@ -369,17 +348,6 @@ impl Restic {
             }
         }
     }
-}
-
-async fn read_input(
-    input: &mut (impl AsyncRead + Unpin),
-    buffer: &mut [u8],
-    counters: &Counters,
-) -> io::Result<usize> {
-    counters.is_awaiting_input.store(true, Relaxed);
-    let read = time::timeout(INPUT_TIMEOUT, input.read(buffer)).await;
-    counters.is_awaiting_input.store(false, Relaxed);
-    read?
 }
 
 async fn relay(stdout: &mut ChildStdout, mut sink: impl AsyncWrite + Unpin) -> io::Result<()> {

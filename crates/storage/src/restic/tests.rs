@@ -7,10 +7,7 @@ use nix::{
     unistd::Pid,
 };
 use shoal_types::wire::backup::Target;
-use tokio::{
-    io::{AsyncWriteExt as _, Sink, duplex},
-    time,
-};
+use tokio::{io::Sink, time};
 
 use super::*;
 
@@ -57,7 +54,7 @@ async fn a_cancelled_or_killed_backup_leaves_no_lock() {
 
         // The upload takes minutes at one KiB per second.
         let call = Call::writing(&["backup", "--limit-upload=1", "/restic"]);
-        let mut backup = Box::pin(restic.pipe(&call, tokio::io::empty(), None::<Sink>));
+        let mut backup = Box::pin(restic.pipe(&call, None::<Sink>));
         tokio::select! {
             result = &mut backup => panic!("the backup ended: {:?}", result.err()),
             () = wait_until("a lock exists", || count_locks(directory.path()) == 1) => {}
@@ -107,41 +104,4 @@ async fn a_backup_fails_if_the_target_loses_or_damages_its_snapshot() {
     fs::remove_file(&file).unwrap();
     let message = read_back().await.unwrap_err().message;
     assert!(message.contains("does not return it"), "{message}");
-}
-
-/// Backs up an input that starts after `delay`, and returns the number of saved bytes.
-async fn back_up_after(delay: Duration) -> Result<u64, Failure> {
-    let [directory, scratch] = [(); 2].map(|()| tempfile::tempdir().unwrap());
-    let repository = prepared(directory.path()).await;
-    let restic = Restic::open(&repository, scratch.path()).await.unwrap();
-    restic.init(None).await.unwrap();
-
-    let (mut writer, reader) = duplex(16);
-    let write = async {
-        wait_until("a lock exists", || count_locks(directory.path()) == 1).await;
-        time::pause();
-        time::sleep(delay).await;
-        time::resume();
-
-        // Both fail if the backup has timed out.
-        let _ = writer.write_all(b"data").await;
-        let _ = writer.shutdown().await;
-    };
-
-    let call = Call::writing(&["backup", "--stdin"]);
-    let backup = Box::pin(restic.pipe(&call, reader, None::<Sink>));
-    let (output, ()) = tokio::join!(backup, write);
-    Ok(output?.input_bytes)
-}
-
-#[tokio::test]
-#[ignore = "needs root"]
-async fn a_backup_waits_an_hour_for_its_input() {
-    assert_eq!(back_up_after(Duration::from_mins(55)).await, Ok(4));
-
-    let failure = back_up_after(Duration::from_mins(65)).await.unwrap_err();
-    assert_eq!(
-        failure.message,
-        "failed to read the data to back up: timed out"
-    );
 }

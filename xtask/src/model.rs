@@ -20,8 +20,8 @@ const RULES: &[Rule] = &[
     Rule {
         texts: &[" 0.1.0", " 0.2.0", " 0.3.0", " 0.4.0", " 0.5.0"],
         scope: "",
-        exceptions: &["image/src/index.rs"],
-        advice: "only readers of stored data may name a release before shoal_types::release::FLOOR",
+        exceptions: &[],
+        advice: "only comments about stored data may name a release before shoal_types::release::FLOOR",
     },
     Rule {
         texts: &["FeatureLevel("],
@@ -78,6 +78,40 @@ const RULES: &[Rule] = &[
             "engine/src/task_logs/pattern.rs",
         ],
         advice: "give the cause a type, so that rewording a message changes no decision",
+    },
+    Rule {
+        texts: &["\"shoal-stack."],
+        scope: "",
+        exceptions: &["types/src/labels.rs", "state/src/state/migrate/"],
+        advice: "define the label in shoal_types::labels",
+    },
+    Rule {
+        texts: &["node.id==project-", "node.id==migration-"],
+        scope: "",
+        exceptions: &["state/src/state/migrate/"],
+        advice: "a hold never changes a spec: see shoal_types::object::project::Hold",
+    },
+    Rule {
+        texts: &[
+            "::StackRecord",
+            "ind::ProjectRestore",
+            "Named::ProjectRestore",
+            "ind::Follow>",
+            "Named::Follow",
+            "ind::Maintenance>",
+            "Named::Maintenance",
+            "earlier::{",
+            "\"shoal.data.",
+        ],
+        scope: "",
+        exceptions: &["types/src/object/named.rs", "state/src/state/migrate/"],
+        advice: "only the migration knows the records that Project has replaced",
+    },
+    Rule {
+        texts: &["shoal_api_types", "HOLD_LABELS"],
+        scope: "manager/",
+        exceptions: &["manager/src/projects/migrate.rs"],
+        advice: "only the migration reads the API's format of a spec",
     },
     Rule {
         texts: &["TZif", "TimeZone::tzif"],

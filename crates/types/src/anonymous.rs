@@ -6,6 +6,7 @@
 
 use std::collections::BTreeMap;
 
+pub use crate::labels::INHERITED_LABEL;
 use crate::{
     ServiceId, Timestamp,
     object::{Service, Task, TaskSlot},
@@ -14,9 +15,6 @@ use crate::{
 const MARK: &str = ".anonymous-";
 /// The length of the end of a service's ID that the names contain.
 pub(crate) const ID_DIGITS: usize = 6;
-
-/// The label of a renamed or restored service. It has the [`service_prefix`] of its predecessor.
-pub const INHERITED_LABEL: &str = "shoal-stack.anonymous-volumes";
 
 /// Returns the start of the names of a service's volumes. As in Compose, a service that is removed
 /// and created again gets new ones.

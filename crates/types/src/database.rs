@@ -2,10 +2,8 @@
 
 use std::collections::BTreeMap;
 
+pub use crate::labels::BASE_LABEL;
 use crate::{image::repository_of, spec::ServiceSpec};
-
-/// The label of a service whose image is built on a database's image. It has that image's name.
-pub const BASE_LABEL: &str = "shoal-stack.base-image";
 
 /// Returns whether a service with these labels may run a server beside another, on one directory.
 pub fn allows_many_writers(labels: &BTreeMap<String, String>) -> bool {

@@ -11,10 +11,9 @@ use std::{
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
+pub use crate::labels::DATA_PATHS_LABEL;
 use crate::{NodeId, spec::MountKind};
 
-/// The service label with the project's data directories on the node, as a JSON array.
-pub const DATA_PATHS_LABEL: &str = "shoal-stack.data-paths";
 /// The volume label with the directory's path. Only the leader sets it on a reserved name.
 pub const DIRECTORY_LABEL: &str = "shoal.host-path";
 const MARK: &str = ".host-path-";

@@ -5,10 +5,8 @@
 
 use serde::{Deserialize, Serialize};
 
+pub use crate::labels::KEEP_LABEL;
 use crate::{ServiceId, spec::TaskSpec};
-
-/// The label of a config that lists images, separated by spaces. Managers do not prune them while the config exists.
-pub const KEEP_LABEL: &str = "shoal-stack.keep-images";
 
 /// A node's obligation for one image in its assignments. Each variant includes the earlier ones.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

@@ -24,6 +24,7 @@ pub mod git;
 pub mod host_path;
 mod id;
 pub mod image;
+pub mod labels;
 pub mod metadata;
 pub mod metrics;
 pub mod nat;

@@ -7,19 +7,10 @@
 
 use std::collections::BTreeMap;
 
+pub use crate::labels::HOST_PATHS_LABEL;
+pub use crate::labels::MODES_LABEL;
+pub use crate::labels::PATHS_LABEL;
 use crate::spec::{MountKind, TaskSpec};
-
-/// A service label with a JSON array: the paths of the secrets and configs that have the mode and
-/// owner of a project's file. The container's user becomes the owner of those that it cannot read.
-pub const MODES_LABEL: &str = "shoal-stack.file-modes";
-
-/// A service label with a JSON object: for each host path, the constraints that were added to keep
-/// the service on the nodes that have its files.
-pub const HOST_PATHS_LABEL: &str = "shoal-stack.host-paths";
-
-/// A service label with a JSON object: what `~` and the paths of a moved Compose file stand for.
-/// Unlike a mount's label, it can change without replacing tasks.
-pub const PATHS_LABEL: &str = "shoal-stack.paths";
 
 /// The label of a volume mount that replaces a path of the project. Its value is that path.
 pub const PATH_LABEL: &str = "shoal.path";

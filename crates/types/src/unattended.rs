@@ -4,6 +4,8 @@ use std::{collections::BTreeMap, path::PathBuf};
 
 use serde::{Deserialize, Serialize};
 
+pub use crate::labels::CHECKOUT_LABEL;
+pub use crate::labels::SOURCES_LABEL;
 use crate::{
     Allow, Timestamp,
     object::{Sensitive, SourceCommit},
@@ -23,12 +25,6 @@ pub const SOCKET: &str = "/api.sock";
 /// The process connects to this socket before it changes production. It receives one byte if its
 /// commit is still the newest one, and is killed otherwise.
 pub const GATE: &str = "/gate.sock";
-
-/// The service label that describes the sources of a built image and of shipped files.
-pub const SOURCES_LABEL: &str = "shoal-stack.sources";
-
-/// The service label that says that those sources were the cluster's own checkout.
-pub const CHECKOUT_LABEL: &str = "shoal-stack.checkout";
 
 /// Returns the process's name in the audit log and the history. No token can have it.
 pub fn caller_name(stack: &str) -> String {

@@ -5,14 +5,13 @@
 
 use serde::{Deserialize, Serialize};
 
+pub use crate::labels::USES_LABEL;
 use crate::{Allow, object::File};
 
 /// The start of a [`placeholder`].
 pub const PLACEHOLDER: &str = "${stored:";
 /// The start of a [`target`].
 pub const TARGET: &str = "variable:";
-/// The service label that records where the Compose files use variables. It has their defaults.
-pub const USES_LABEL: &str = "shoal-stack.variables";
 
 pub const MAX_NAME: usize = 128;
 pub const MAX_VALUE: usize = 64 << 10;

@@ -109,9 +109,10 @@ fn acquire(
     if action.is_deployment() {
         lease.body = deployments::marks(state, stack, restore)?;
     } else {
-        lease
-            .labels
-            .insert(Lease::ACTION_LABEL.to_owned(), action.as_str().to_owned());
+        lease.labels.insert(
+            shoal_types::labels::ACTION_LABEL.to_owned(),
+            action.as_str().to_owned(),
+        );
     }
     (lease.body.holder, lease.body.renewed_at) = (request.holder.clone(), Some(now));
     let mut changes = deployments::acquire(state, lease, entry, restore, now);

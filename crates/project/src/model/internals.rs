@@ -5,18 +5,17 @@ use shoal_api_types::{
     wire::{ServiceSpec, UpdateConfig},
 };
 
+use shoal_types::labels::PREFIX as SERVICE_LABELS;
+
+pub(crate) use shoal_types::labels::REHEARSE_LABEL;
+
 /// The default time for which a new task must run for its update to succeed, in nanoseconds.
 pub(crate) const MONITOR: i64 = 5_000_000_000;
-
-/// The label with the settings of `x-rehearse`.
-pub(crate) const REHEARSE_LABEL: &str = "shoal-stack.rehearse";
 
 const DEFAULT_LABELS: [(&str, &str); 2] = [
     (options::RESTART_MAX_DELAY, "1m"),
     (options::VOLUMES, "follow"),
 ];
-/// The namespaces of the internal labels of services and mounts.
-const SERVICE_LABELS: &str = "shoal-stack.";
 const MOUNT_LABELS: [&str; 3] = ["shoal.files.", "shoal.migrated.", "shoal.path."];
 
 /// Removes the internal differences between two specs.

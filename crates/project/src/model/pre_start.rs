@@ -11,6 +11,7 @@ use shoal_api_types::{
 };
 use shoal_compose::Hook;
 use shoal_image_name::digest::Digest;
+pub use shoal_types::labels::PRE_START_LABEL as LABEL;
 use shoal_types::{project_files::MODES_LABEL, spec::ContainerOptions};
 
 use super::{
@@ -18,8 +19,6 @@ use super::{
     stack::NAMESPACE,
 };
 
-/// The label with the [`revision`]. On a service, it records that the steps have succeeded.
-pub const LABEL: &str = "shoal-stack.pre-start";
 pub(crate) const MAX_STEPS: usize = 32;
 
 /// The settings in which a step differs from its service. Empty ones are not set.

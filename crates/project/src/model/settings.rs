@@ -227,7 +227,7 @@ impl Settings {
 fn is_shown(key: &str, name: &str) -> bool {
     key == "sysctls"
         || name.starts_with("shoal.")
-        || name.starts_with("shoal-stack.")
+        || name.starts_with(shoal_types::labels::PREFIX)
         || ["type", "device", "size", "max-size", "max-file"].contains(&name)
 }
 

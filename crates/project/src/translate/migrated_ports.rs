@@ -9,10 +9,9 @@ use shoal_api_types::{
     convert::container_options::port_addresses,
     wire::{PortConfig, ServiceSpec},
 };
+use shoal_types::labels::MIGRATED_PORTS_LABEL as LABEL;
 use shoal_types::spec::ContainerOptions;
 
-/// Has those entries of the option [`OPTION`] that come from Docker.
-const LABEL: &str = "shoal-stack.migrated-ports";
 const OPTION: &str = "port_addresses";
 
 /// Returns the entry that limits `port` to `address`.

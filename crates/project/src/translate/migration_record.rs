@@ -12,6 +12,7 @@ use shoal_api_types::{
 };
 use shoal_compose::variables::uses::{entry, environment};
 use shoal_image_name::digest::Digest;
+use shoal_types::labels::MIGRATED_LABEL as LABEL;
 use shoal_types::project_files::{MODES_LABEL, PATH_LABEL};
 
 use super::migrated::labels::{CONTENT_LABEL, OWN_LABEL};
@@ -25,8 +26,6 @@ use crate::{
         step::Submission,
     },
 };
-
-const LABEL: &str = "shoal-stack.migrated";
 
 /// What deployments know about a migrated service.
 #[derive(Default, Serialize, Deserialize)]

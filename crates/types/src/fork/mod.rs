@@ -30,12 +30,10 @@ pub use self::{
     service::changes,
     task::needs_bridge,
 };
+pub use crate::labels::FORK_LABEL as LABEL;
 use crate::{NetworkId, ObjectId};
 
 type Labels = BTreeMap<String, String>;
-
-/// The label of a fork's services and of its copies of host paths. Its value is the source.
-pub const LABEL: &str = "shoal-stack.fork-of";
 
 /// Returns the source of the fork that has a service with these labels.
 pub fn source_of(labels: &Labels) -> Option<&str> {

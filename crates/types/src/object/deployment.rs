@@ -9,14 +9,10 @@ use std::{
 use serde::{Deserialize, Serialize};
 
 use super::{Lease, Sensitive, project::Action};
+pub use crate::labels::CONFINED_LABEL;
+pub use crate::labels::DEPLOYMENT_LABEL;
+pub use crate::labels::HOLDER_LABEL;
 use crate::{Confined, ObjectId, ServiceId, Timestamp};
-
-/// The label of a config in which release 0.3.0 records a deployment. Its value is the number.
-pub const DEPLOYMENT_LABEL: &str = "shoal-stack.deployment";
-/// The label of such a config that holds [`DeploymentState::confined`] as JSON.
-pub const CONFINED_LABEL: &str = "shoal-stack.confined";
-/// The label of the config that release 0.3.0 uses as a lease. Its value is the user's name.
-pub const HOLDER_LABEL: &str = "shoal-stack.holder";
 
 /// Returns whether a config with these labels is a record or a lease of `shoal deploy`.
 pub fn is_deployment_config(labels: &BTreeMap<String, String>) -> bool {
@@ -94,12 +90,8 @@ impl LeaseState {
 }
 
 impl Lease {
-    /// The label with the holder's [`Action`], unless that is a deployment. Unlike a field, a label
-    /// needs no feature level.
-    pub const ACTION_LABEL: &str = "shoal-stack.action";
-
     pub fn action(&self) -> Action {
-        let label = self.labels.get(Self::ACTION_LABEL);
+        let label = self.labels.get(crate::labels::ACTION_LABEL);
         label
             .and_then(|text| Action::parse(text))
             .unwrap_or_default()

@@ -83,7 +83,8 @@ impl ServiceSpec {
     /// For the job of a `pre_start` step, returns the name of the step's service.
     pub fn pre_start_of(&self) -> Option<&str> {
         let (service, _) = self.name.rsplit_once("-pre-start-")?;
-        (self.mode.is_job() && self.labels.contains_key("shoal-stack.pre-start")).then_some(service)
+        (self.mode.is_job() && self.labels.contains_key(crate::labels::PRE_START_LABEL))
+            .then_some(service)
     }
 }
 

@@ -144,7 +144,10 @@ fn show_lease(state: &State, stack: &str) -> Option<wire::Lease> {
     // Unlike a deployment, another action leaves nothing behind when its client disappears.
     let is_held = lease.body.renewed_at.is_some()
         && (lease.action().is_deployment() || deployments::is_running(state, stack, now()));
-    let action = lease.labels.get(Lease::ACTION_LABEL).filter(|_| is_held);
+    let action = lease
+        .labels
+        .get(shoal_types::labels::ACTION_LABEL)
+        .filter(|_| is_held);
     (is_held || lease.is_partial()).then(|| wire::Lease {
         version: convert::version(&lease.meta),
         holder: if is_held {

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use shoal_raft_store::{Change, State};
+use shoal_types::labels::DEPLOYER_LABEL;
 use shoal_types::{
     Timestamp,
     object::{
@@ -17,9 +18,6 @@ use super::{
     records::{records, union},
 };
 use crate::ControlError;
-
-/// While a lease serves another action, this label has the holder of the unfinished deployment.
-const DEPLOYER_LABEL: &str = "shoal-stack.deployer";
 
 /// Returns a lease with only its marks. They are copied now, because a token could later remove
 /// the service or the record that has them.
@@ -114,7 +112,7 @@ pub(crate) fn release(
     now: Timestamp,
 ) -> Vec<Change> {
     let (action, mut plain) = (lease.action(), lease.clone());
-    plain.labels.remove(Lease::ACTION_LABEL);
+    plain.labels.remove(shoal_types::labels::ACTION_LABEL);
     plain.labels.remove(DEPLOYER_LABEL);
     if action.is_deployment() || (action.is_recorded() && matches!(outcome, Outcome::Deployed(_))) {
         return end(state, &plain, outcome, report, now);

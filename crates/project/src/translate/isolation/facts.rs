@@ -11,6 +11,8 @@ use shoal_api_types::{
 };
 use shoal_compose::{Port, syntax::without_brackets};
 
+pub use shoal_types::labels::UNAPPLIED_LABEL as UNAPPLIED;
+
 #[derive(Debug, Default)]
 pub struct Facts {
     /// The specs of the stack's existing services, by name.
@@ -66,9 +68,6 @@ impl Facts {
             .collect()
     }
 }
-
-/// The label that lists the keys which a service from an earlier release still runs without.
-pub const UNAPPLIED: &str = "shoal-stack.unapplied";
 
 pub fn address(text: &str) -> Option<IpAddr> {
     let addr: IpAddr = without_brackets(text).parse().ok()?;

@@ -1,5 +1,8 @@
 //! The labels that a migration leaves on services and mounts.
 
+pub use shoal_types::labels::PLACEMENT_LABEL;
+pub use shoal_types::labels::WORKERS_LABEL;
+
 /// The label of a volume mount with the host path that it replaces.
 pub const FROM_LABEL: &str = "shoal.migrated.from";
 
@@ -11,9 +14,3 @@ pub const CONTENT_LABEL: &str = "shoal.migrated.content";
 
 /// The Unix time of the last edit of that path on the Docker host.
 pub const EDITED_LABEL: &str = "shoal.migrated.edited";
-
-/// Marks a service from Swarm that has copied data. The value is its added constraint, if any.
-pub const PLACEMENT_LABEL: &str = "shoal-stack.migrated-placement";
-
-/// The constraints, separated by commas, that select the successors of a Swarm's workers.
-pub const WORKERS_LABEL: &str = "shoal-stack.migrated-workers";

@@ -10,7 +10,7 @@ use super::HIDDEN;
 use crate::wire::Map;
 
 /// The prefixes of the labels that Docker and Shoal define.
-const OWN: [&str; 3] = ["com.docker.", "shoal.", "shoal-stack."];
+const OWN: [&str; 3] = ["com.docker.", "shoal.", shoal_types::labels::PREFIX];
 /// The prefixes of the labels that configure a proxy, which needs all of them.
 const PROXIES: [&str; 2] = ["traefik.", "caddy"];
 /// The prefixes of other labels that describe their object.

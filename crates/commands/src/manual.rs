@@ -17,16 +17,11 @@ const MIN_LINKED_FLAGS: usize = 30;
 pub(crate) fn run(man: Option<&Path>, extension: cli::Extension) -> Result {
     let mut command = cli::command(extension);
     command.build();
-    let pages = Page::of(&command, "shoal");
     let Some(directory) = man else {
-        return output::write(markdown(&pages));
+        return output::write(markdown(&Page::of(&command, "shoal")));
     };
     fs::create_dir_all(directory).map_err(CliError::path(directory))?;
-    for page in &pages {
-        let path = directory.join(format!("{}.1", page.path.replace(' ', "-")));
-        fs::write(&path, page.roff()).map_err(CliError::path(&path))?;
-    }
-    Ok(())
+    clap_mangen::generate_to(command, directory).map_err(CliError::path(directory))
 }
 
 /// The documentation of one command.
@@ -136,42 +131,6 @@ impl Page {
         let links: Vec<_> = self.commands.iter().map(|(name, _)| linked(name)).collect();
         (!links.is_empty()).then(|| format!("Commands: {}", links.join(", ")))
     }
-
-    fn roff(&self) -> String {
-        let name = self.path.replace(' ', "-");
-        let mut page = format!(
-            ".TH {} 1 \"\" \"Shoal {}\" \"Shoal\"\n.SH NAME\n{} \\- {}\n.SH SYNOPSIS\n.B {}\n",
-            name.to_uppercase(),
-            env!("CARGO_PKG_VERSION"),
-            escape(&name),
-            escape(&self.about),
-            escape(&self.usage),
-        );
-        let mut section = |title: &str, items: &[(String, String)]| {
-            if !items.is_empty() {
-                page.push_str(&format!(".SH {title}\n"));
-            }
-            for (term, text) in items {
-                page.push_str(&format!(".TP\n.B {}\n{}\n", escape(term), escape(text)));
-            }
-        };
-        section("COMMANDS", &self.commands);
-        section("OPTIONS", &self.flags);
-        let parent = name.rsplit_once('-').map(|(parent, _)| parent.to_owned());
-        let below = self
-            .commands
-            .iter()
-            .map(|(command, _)| format!("{name}-{command}"));
-        let others: Vec<String> = parent
-            .into_iter()
-            .chain(below)
-            .map(|page| format!(".BR {} (1)", escape(&page)))
-            .collect();
-        if !others.is_empty() {
-            page.push_str(&format!(".SH SEE ALSO\n{}\n", others.join(",\n")));
-        }
-        page
-    }
 }
 
 /// `-p, --publish port`
@@ -186,22 +145,6 @@ fn written(flag: &Arg) -> String {
         text = format!("{text} {}", cli::value_name(flag));
     }
     text
-}
-
-/// Escapes text for troff.
-fn escape(text: &str) -> String {
-    let mut escaped = String::new();
-    for line in text.lines() {
-        if !escaped.is_empty() {
-            escaped.push('\n');
-        }
-        // troff would read such a line as a request.
-        if line.starts_with(['.', '\'']) {
-            escaped.push_str("\\&");
-        }
-        escaped.push_str(&line.replace('\\', "\\e").replace('-', "\\-"));
-    }
-    escaped
 }
 
 fn markdown(pages: &[Page]) -> String {
@@ -247,14 +190,6 @@ mod tests {
         let mut command = cli::command(std::convert::identity);
         command.build();
         Page::of(&command, "shoal")
-    }
-
-    #[test]
-    fn text_is_no_request_of_troff() {
-        assert_eq!(
-            escape(".so /etc/passwd\n'x \\fB-y"),
-            "\\&.so /etc/passwd\n\\&'x \\efB\\-y"
-        );
     }
 
     #[test]

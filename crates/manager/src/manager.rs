@@ -92,7 +92,6 @@ impl Manager {
                 has_state: config.has_state,
                 tuning: config.tuning.raft,
                 key: config.key,
-                older_keys: Vec::new(),
             };
             let store = match &config.cluster {
                 Some(tls) => {

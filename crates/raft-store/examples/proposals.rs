@@ -49,7 +49,6 @@ async fn measure(
             has_state: false,
             tuning: RaftTuning::default(),
             key: DataKey::generate(),
-            older_keys: Vec::new(),
         };
         let store = Store::open_with_peers(config, router.peers(id)).await?;
         router.attach(id, store.clone());

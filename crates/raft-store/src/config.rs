@@ -7,7 +7,7 @@ use shoal_types::RaftId;
 
 use crate::key::DataKey;
 
-/// A member's identity, directory and keys.
+/// A member's identity, directory and key.
 #[derive(Debug, Clone)]
 pub struct StoreConfig {
     /// The member's private directory. It is created with mode 0700 if necessary.
@@ -20,9 +20,6 @@ pub struct StoreConfig {
     pub tuning: RaftTuning,
     /// The key that encrypts all files. A directory that was written with another key cannot be opened.
     pub key: DataKey,
-    /// Previous keys that existing files may still use. Those files are replaced by later snapshots (see
-    /// `Store::needs_older_keys`).
-    pub older_keys: Vec<DataKey>,
 }
 
 /// Timeouts and size limits. The defaults suit managers in one region with ordinary disks.

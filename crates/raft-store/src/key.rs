@@ -179,21 +179,6 @@ impl fmt::Debug for DataKey {
     }
 }
 
-/// The current key for new files, and the older keys that existing files may need.
-#[derive(Debug, Clone)]
-pub(crate) struct KeyRing {
-    pub(crate) current: DataKey,
-    pub(crate) older: Vec<DataKey>,
-}
-
-impl KeyRing {
-    /// Returns the key with this ID.
-    pub(crate) fn find(&self, id: &[u8]) -> Option<&DataKey> {
-        let mut keys = std::iter::once(&self.current).chain(&self.older);
-        keys.find(|key| key.id() == id)
-    }
-}
-
 pub(crate) fn random<const N: usize>() -> [u8; N] {
     let mut bytes = [0; N];
     aws_lc_rs::rand::fill(&mut bytes).expect("aws-lc ends the process rather than fail here");

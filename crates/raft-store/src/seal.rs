@@ -14,7 +14,7 @@ use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKe
 use serde::{Deserialize, Serialize};
 use zeroize::Zeroize;
 
-use crate::key::{DataKey, KEY_BYTES, KEY_ID_BYTES, KeyRing, random};
+use crate::key::{DataKey, KEY_BYTES, KEY_ID_BYTES, random};
 
 pub(crate) const NONCE_BYTES: usize = NONCE_LEN;
 pub(crate) const TAG_BYTES: usize = 16;
@@ -160,11 +160,11 @@ pub(crate) struct WrappedKey {
 }
 
 impl WrappedKey {
-    /// Decrypts the file key. Returns `Ok(None)` if `keys` lacks the data key that wrapped it.
-    pub(crate) fn unwrap(&self, keys: &KeyRing) -> Result<Option<FileKey>, BadSeal> {
-        let Some(key) = keys.find(&self.id) else {
+    /// Decrypts the file key. Returns `Ok(None)` if another data key wrapped it.
+    pub(crate) fn unwrap(&self, key: &DataKey) -> Result<Option<FileKey>, BadSeal> {
+        if key.id() != self.id {
             return Ok(None);
-        };
+        }
         let mut wrapped = self.wrapped;
         let opened = wrapper(key, &self.salt).open([0; NONCE_BYTES], &[], &mut wrapped)?;
         let key = FileKey(opened.try_into().map_err(|_length| BadSeal)?);
@@ -206,21 +206,14 @@ mod tests {
 
     #[test]
     fn decrypting_a_stored_key_requires_the_correct_master_key() {
-        let ring = |current: u8, older: &[u8]| KeyRing {
-            current: DataKey::from_bytes([current; 32]),
-            older: older
-                .iter()
-                .map(|n| DataKey::from_bytes([*n; 32]))
-                .collect(),
-        };
+        let data_key = |byte: u8| DataKey::from_bytes([byte; 32]);
         let key = FileKey::generate();
         let wrapped = key.wrap(&DataKey::from_bytes([1; 32]));
-        assert_eq!(wrapped.unwrap(&ring(1, &[])), Ok(Some(key.clone())));
-        assert_eq!(wrapped.unwrap(&ring(2, &[3, 1])), Ok(Some(key.clone())));
-        assert_eq!(wrapped.unwrap(&ring(2, &[3])), Ok(None));
+        assert_eq!(wrapped.unwrap(&data_key(1)), Ok(Some(key.clone())));
+        assert_eq!(wrapped.unwrap(&data_key(2)), Ok(None));
         let mut damaged = wrapped.clone();
         damaged.wrapped[5] ^= 1;
-        assert_eq!(damaged.unwrap(&ring(1, &[])), Err(BadSeal));
+        assert_eq!(damaged.unwrap(&data_key(1)), Err(BadSeal));
         assert_ne!(
             key.wrap(&DataKey::from_bytes([1; 32])),
             wrapped,

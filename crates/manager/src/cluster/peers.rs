@@ -499,7 +499,6 @@ mod tests {
                 has_state: false,
                 tuning: RaftTuning::default(),
                 key: DataKey::generate(),
-                older_keys: Vec::new(),
             };
             let peers = Arc::new(pipes.clone());
             let store = Store::open_with_peers(config, peers).await.unwrap();

@@ -244,7 +244,7 @@ mod tests {
         let wal = Wal::open(WalConfig {
             dir: dir.path().to_owned(),
             member: 1,
-            keys: world::keys(),
+            key: world::key(),
             segment_bytes: 64 << 10,
             has_state: false,
             cache_bytes: 64 << 10,

@@ -19,7 +19,7 @@ use shoal_types::{Timestamp, Version};
 
 use crate::{
     disk::DiskError,
-    key::{DataKey, KEY_ID_BYTES, KeyRing},
+    key::{DataKey, KEY_ID_BYTES},
     record::{self, FrameError, HEADER_BYTES, Location},
     seal::{FileKey, Nonces, SALT_BYTES, Sealer, WRAPPED_BYTES, WrappedKey},
     stored::SnapshotHead,
@@ -77,7 +77,7 @@ pub(super) fn header(key: &FileKey, data_key: &DataKey) -> [u8; FILE_HEADER_BYTE
 }
 
 /// Reads the key from the header of the snapshot at `path`.
-pub(super) fn key_of(path: &Path, keys: &KeyRing) -> Result<FileKey, DiskError> {
+pub(super) fn key_of(path: &Path, data_key: &DataKey) -> Result<FileKey, DiskError> {
     let damaged = |reason: &str| DiskError::Damaged {
         path: path.to_owned(),
         offset: 0,
@@ -108,7 +108,7 @@ pub(super) fn key_of(path: &Path, keys: &KeyRing) -> Result<FileKey, DiskError> 
         salt: part(header, SALT_AT),
         wrapped: part(header, WRAPPED_AT),
     };
-    match wrapped.unwrap(keys) {
+    match wrapped.unwrap(data_key) {
         Ok(Some(key)) => Ok(key),
         Ok(None) => Err(DiskError::OtherKey {
             path: path.to_owned(),

@@ -27,7 +27,7 @@ use tokio_util::task::TaskTracker;
 
 use crate::{
     disk::{DiskError, create_dir, sync_dir},
-    key::KeyRing,
+    key::DataKey,
     raft::TypeConfig,
     seal::FileKey,
     stored::{Point, SnapshotHead},
@@ -46,7 +46,7 @@ pub(crate) struct Snapshots(Arc<Inner>);
 
 struct Inner {
     dir: PathBuf,
-    keys: KeyRing,
+    data_key: DataKey,
     /// The newest snapshot. The lock is also held while files are renamed or removed.
     current: Mutex<Option<(SnapshotHead, SnapshotFile)>>,
     temporary: AtomicU64,
@@ -133,14 +133,14 @@ impl Snapshots {
     /// longer has its entries; nothing is changed in that case. Blocks on the disk.
     pub(crate) fn open(
         dir: &Path,
-        keys: &KeyRing,
+        data_key: &DataKey,
         log: InLog,
     ) -> Result<(Self, Option<(SnapshotHead, State)>), DiskError> {
-        Self::check_keys(dir, keys)?;
+        Self::check_key(dir, data_key)?;
         let mut first_error = None;
         let mut found = None;
         for path in Self::list(dir)? {
-            let read = file::key_of(&path, keys)
+            let read = file::key_of(&path, data_key)
                 .and_then(|key| file::read(&path, &key).map(|(head, state)| (head, state, key)));
             match read {
                 Ok((head, state, key)) => {
@@ -180,7 +180,7 @@ impl Snapshots {
             .map(|(head, _, file)| (head.clone(), file.clone()));
         let inner = Inner {
             dir: dir.to_owned(),
-            keys: keys.clone(),
+            data_key: data_key.clone(),
             current: Mutex::new(current),
             temporary: AtomicU64::new(0),
             wanted: AtomicBool::new(false),
@@ -191,12 +191,12 @@ impl Snapshots {
         Ok((Self(Arc::new(inner)), state))
     }
 
-    /// Checks that these keys can open every snapshot that has an intact header. Changes nothing. Blocks on the disk.
-    pub(crate) fn check_keys(dir: &Path, keys: &KeyRing) -> Result<(), DiskError> {
+    /// Checks that this key can open every snapshot that has an intact header. Changes nothing. Blocks on the disk.
+    pub(crate) fn check_key(dir: &Path, data_key: &DataKey) -> Result<(), DiskError> {
         for path in Self::list(dir)? {
             // Damage is handled later, once it is known which snapshot is needed.
             if let Err(error @ (DiskError::OtherKey { .. } | DiskError::Format { .. })) =
-                file::key_of(&path, keys)
+                file::key_of(&path, data_key)
             {
                 return Err(error);
             }
@@ -215,18 +215,6 @@ impl Snapshots {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
             paths => paths.map_err(DiskError::io("read", dir)),
         }
-    }
-
-    /// Returns whether any snapshot uses an older key, or has a key that cannot be determined. Blocks on the disk.
-    pub(crate) fn need_older_keys(&self) -> bool {
-        let current = KeyRing {
-            current: self.0.keys.current.clone(),
-            older: Vec::new(),
-        };
-        // The lock prevents concurrent removals.
-        let _held = self.0.current.lock();
-        let mut paths = list(&self.0.dir).unwrap_or_default().into_iter();
-        paths.any(|path| file::key_of(&path, &current).is_err())
     }
 
     /// Runs disk IO on the blocking thread pool.
@@ -298,7 +286,7 @@ impl Snapshots {
     /// Creates the file and writes its header.
     fn begin(&self, temporary: &Temporary, key: &FileKey) -> io::Result<File> {
         let mut file = file::create(&temporary.0)?;
-        file.write_all(&file::header(key, &self.0.keys.current))?;
+        file.write_all(&file::header(key, &self.0.data_key))?;
         Ok(file)
     }
 

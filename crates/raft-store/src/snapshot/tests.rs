@@ -1,7 +1,7 @@
 use shoal_types::Version;
 
 use super::*;
-use crate::tests::world::{create, keys};
+use crate::tests::world::{create, key};
 
 fn state(count: u64) -> State {
     let mut state = State::default();
@@ -35,7 +35,7 @@ fn names(dir: &Path) -> Vec<String> {
 fn the_two_newest_snapshots_are_kept() {
     let dir = tempfile::tempdir().expect("a directory");
     let (snapshots, found) =
-        Snapshots::open(dir.path(), &keys(), InLog::default()).expect("open the store");
+        Snapshots::open(dir.path(), &key(), InLog::default()).expect("open the store");
     assert!(found.is_none());
     for index in [3, 5, 9] {
         let written = snapshots.write(&head(index), &state(index));
@@ -48,7 +48,7 @@ fn the_two_newest_snapshots_are_kept() {
     assert_eq!(names(dir.path()).len(), 2);
     fs::write(dir.path().join("7.tmp"), "half a snapshot").expect("write the file");
     let (snapshots, found) =
-        Snapshots::open(dir.path(), &keys(), InLog::default()).expect("open the store");
+        Snapshots::open(dir.path(), &key(), InLog::default()).expect("open the store");
     assert_eq!(found, Some((head(9), state(9))));
     assert_eq!(names(dir.path()).len(), 2, "a temporary file remains");
     let (current, _) = snapshots.current().expect("there is one");
@@ -59,7 +59,7 @@ fn the_two_newest_snapshots_are_kept() {
 fn the_store_loads_the_previous_snapshot_if_the_newest_is_damaged() {
     let dir = tempfile::tempdir().expect("a directory");
     let (snapshots, _) =
-        Snapshots::open(dir.path(), &keys(), InLog::default()).expect("open the store");
+        Snapshots::open(dir.path(), &key(), InLog::default()).expect("open the store");
     snapshots
         .write(&head(2), &state(2))
         .expect("the write succeeds");
@@ -81,13 +81,13 @@ fn the_store_loads_the_previous_snapshot_if_the_newest_is_damaged() {
             damaged = whole[..at].to_vec();
         }
         fs::write(&newest, &damaged).expect("write the file");
-        let error = Snapshots::open(dir.path(), &keys(), purged(3)).err();
+        let error = Snapshots::open(dir.path(), &key(), purged(3)).err();
         let error = error.expect("the log does not continue the previous snapshot");
         assert!(
             matches!(error, DiskError::Damaged { .. } | DiskError::Record { .. }),
             "byte {at}: {error}"
         );
-        let (_, found) = Snapshots::open(dir.path(), &keys(), purged(2))
+        let (_, found) = Snapshots::open(dir.path(), &key(), purged(2))
             .expect("fall back to the previous snapshot");
         assert_eq!(found, Some((head(2), state(2))));
         // A snapshot from the leader contains entries that were never in the local log.
@@ -95,7 +95,7 @@ fn the_store_loads_the_previous_snapshot_if_the_newest_is_damaged() {
             purged: None,
             last: head(2).last,
         };
-        let error = Snapshots::open(dir.path(), &keys(), behind).err();
+        let error = Snapshots::open(dir.path(), &key(), behind).err();
         assert!(error.is_some(), "byte {at}");
     }
 }
@@ -104,7 +104,7 @@ fn the_store_loads_the_previous_snapshot_if_the_newest_is_damaged() {
 fn deleting_a_snapshot_file_does_not_break_a_transfer_in_progress() {
     let dir = tempfile::tempdir().expect("a directory");
     let (snapshots, _) =
-        Snapshots::open(dir.path(), &keys(), InLog::default()).expect("open the store");
+        Snapshots::open(dir.path(), &key(), InLog::default()).expect("open the store");
     let (_, file) = snapshots
         .write(&head(5), &state(5))
         .expect("the write succeeds");
@@ -113,11 +113,11 @@ fn deleting_a_snapshot_file_does_not_break_a_transfer_in_progress() {
     }
     let other = tempfile::tempdir().expect("a directory");
     let (others, _) =
-        Snapshots::open(other.path(), &keys(), InLog::default()).expect("open the store");
+        Snapshots::open(other.path(), &key(), InLog::default()).expect("open the store");
     let installed = others.install(&file).expect("it is whole");
     assert_eq!(installed, (head(5), state(5)));
     let (_, found) =
-        Snapshots::open(other.path(), &keys(), InLog::default()).expect("open the store");
+        Snapshots::open(other.path(), &key(), InLog::default()).expect("open the store");
     assert_eq!(found, Some((head(5), state(5))));
 }
 
@@ -125,7 +125,7 @@ fn deleting_a_snapshot_file_does_not_break_a_transfer_in_progress() {
 fn the_store_deletes_a_partly_received_snapshot() {
     let dir = tempfile::tempdir().expect("a directory");
     let (snapshots, _) =
-        Snapshots::open(dir.path(), &keys(), InLog::default()).expect("open the store");
+        Snapshots::open(dir.path(), &key(), InLog::default()).expect("open the store");
     let mut incoming = snapshots
         .receive(FileKey::generate())
         .expect("the disk has space");

@@ -136,12 +136,6 @@ impl Store {
         metrics.last_applied.map(|applied| applied.index()) >= self.0.found
     }
 
-    /// Returns whether any file still needs one of `older_keys`. Such files are replaced over time, so after a key
-    /// rotation, keep the old key until this returns false. Reads a few bytes from the disk.
-    pub fn needs_older_keys(&self) -> bool {
-        self.0.wal.needs_older_keys() || self.0.snapshots.need_older_keys()
-    }
-
     /// Writes a snapshot of the current state. This also happens automatically after `snapshot_after` entries, or later
     /// if the previous snapshot was large.
     ///

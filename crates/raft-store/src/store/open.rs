@@ -23,7 +23,6 @@ use crate::{
     config::StoreConfig,
     disk::{DiskError, create_dir},
     feed::{Feed, FeedLimits},
-    key::KeyRing,
     log::Log,
     machine::{Machine, Raft},
     peers::{Network, NoPeers, Peers},
@@ -189,10 +188,6 @@ struct Disk {
 impl Disk {
     fn open(config: StoreConfig, alone: bool) -> Result<Self, OpenError> {
         let (dir, id, tuning) = (config.dir.as_path(), config.raft, &config.tuning);
-        let keys = KeyRing {
-            current: config.key,
-            older: config.older_keys,
-        };
         create_dir(dir)?;
         let lock = DirLock::take(dir).map_err(DiskError::io("lock", dir))?;
         let lock = lock.ok_or_else(|| OpenError::InUse {
@@ -200,13 +195,13 @@ impl Disk {
         })?;
         // Verify all files before modifying any.
         let snapshots = dir.join("snapshots");
-        Snapshots::check_keys(&snapshots, &keys).map_err(OpenError::Snapshot)?;
+        Snapshots::check_key(&snapshots, &config.key).map_err(OpenError::Snapshot)?;
         let has_state =
             config.has_state || Snapshots::exist(&snapshots).map_err(OpenError::Snapshot)?;
         let log = wal::Unopened::read(WalConfig {
             dir: dir.join("log"),
             member: id.0,
-            keys: keys.clone(),
+            key: config.key.clone(),
             segment_bytes: tuning.segment_bytes,
             has_state,
             cache_bytes: tuning.cache_bytes,
@@ -218,7 +213,7 @@ impl Disk {
             last: log.last(),
         };
         let (snapshots, restored) =
-            Snapshots::open(&snapshots, &keys, in_log).map_err(OpenError::Snapshot)?;
+            Snapshots::open(&snapshots, &config.key, in_log).map_err(OpenError::Snapshot)?;
         let wal = log.open().map_err(OpenError::Log)?;
         if alone {
             let head = restored.as_ref().map(|(head, _state)| head);

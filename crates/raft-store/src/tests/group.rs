@@ -61,7 +61,6 @@ impl Group {
             tuning: self.tuning.clone(),
             // Each member has its own key, which is stable across restarts.
             key: DataKey::from_bytes([u8::try_from(id.0).expect("few"); 32]),
-            older_keys: Vec::new(),
         }
     }
 

@@ -13,7 +13,7 @@ use shoal_types::{
 
 use super::{
     group::Group,
-    world::{compact_beyond, config, create, key, lone, secret_id, tuning},
+    world::{compact_beyond, config, create, lone, secret_id, tuning},
 };
 use crate::{Change, Command, DataKey, DiskError, OpenError, RaftTuning, Store, StoreConfig};
 
@@ -149,58 +149,5 @@ async fn opening_the_store_with_the_wrong_encryption_key_fails_without_changing_
     assert!(files(dir.path()) == before);
     let store = lone(config(dir.path())).await;
     assert_eq!(store.state().list::<kind::Config>().count(), 20);
-    store.shutdown().await;
-}
-
-#[tokio::test]
-async fn the_store_keeps_its_data_across_an_encryption_key_rotation() {
-    let dir = tempfile::tempdir().expect("a directory");
-    let store = lone(config(dir.path())).await;
-    for number in 0..10 {
-        store
-            .propose(create(number))
-            .await
-            .expect("the store is the leader");
-    }
-    store.snapshot().await.expect("the write succeeds");
-    store
-        .propose(create(10))
-        .await
-        .expect("the store is the leader");
-    store.shutdown().await;
-
-    let new = DataKey::generate();
-    let both = StoreConfig {
-        key: new.clone(),
-        older_keys: vec![DataKey::generate(), key()],
-        tuning: RaftTuning {
-            keep_entries: 0,
-            ..tuning()
-        },
-        ..config(dir.path())
-    };
-    let store = lone(both).await;
-    assert_eq!(store.state().list::<kind::Config>().count(), 11);
-    assert!(store.needs_older_keys());
-    let mut number = 11;
-    while store.needs_older_keys() {
-        // Entries are purged in batches.
-        for _ in 0..70 {
-            store
-                .propose(create(number))
-                .await
-                .expect("the store is the leader");
-            number += 1;
-        }
-        store.snapshot().await.expect("the write succeeds");
-        assert!(number < 1000, "the old key is still needed");
-    }
-    store.shutdown().await;
-    let only_new = StoreConfig {
-        key: new,
-        ..config(dir.path())
-    };
-    let store = lone(only_new).await;
-    assert_eq!(store.state().list::<kind::Config>().count() as u64, number);
     store.shutdown().await;
 }

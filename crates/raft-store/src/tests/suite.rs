@@ -8,7 +8,7 @@ use tempfile::TempDir;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use super::world::keys;
+use super::world::key;
 use crate::{
     State,
     feed::{Feed, FeedLimits},
@@ -27,7 +27,7 @@ impl StoreBuilder<TypeConfig, Log, Machine, TempDir> for Builder {
         let wal = Wal::open(WalConfig {
             dir: dir.path().join("log"),
             member: 0,
-            keys: keys(),
+            key: key(),
             segment_bytes: 4096,
             cache_bytes: 500,
             has_state: false,
@@ -35,7 +35,7 @@ impl StoreBuilder<TypeConfig, Log, Machine, TempDir> for Builder {
         })
         .expect("the log opens");
         let (snapshots, restored) =
-            Snapshots::open(&dir.path().join("snapshots"), &keys(), InLog::default())
+            Snapshots::open(&dir.path().join("snapshots"), &key(), InLog::default())
                 .expect("the directory opens");
         let limits = FeedLimits {
             commits: 10,

@@ -8,7 +8,7 @@ use shoal_types::{
 };
 use tokio::time::{sleep, timeout};
 
-use crate::{Change, Command, DataKey, RaftTuning, Store, StoreConfig, key::KeyRing};
+use crate::{Change, Command, DataKey, RaftTuning, Store, StoreConfig};
 
 macro_rules! ids {
     ($($name:ident => $kind:ident),+ $(,)?) => {$(
@@ -84,20 +84,12 @@ pub(crate) fn config(dir: &Path) -> StoreConfig {
         has_state: false,
         tuning: tuning(),
         key: key(),
-        older_keys: Vec::new(),
     }
 }
 
 /// A fixed key, so that a directory can be reopened.
 pub(crate) fn key() -> DataKey {
     DataKey::from_bytes([0x42; 32])
-}
-
-pub(crate) fn keys() -> KeyRing {
-    KeyRing {
-        current: key(),
-        older: Vec::new(),
-    }
 }
 
 /// Opens a store as the leader of a single-member group.

@@ -3,7 +3,7 @@
 use std::{path::PathBuf, sync::Arc};
 
 use super::device::Device;
-use crate::key::KeyRing;
+use crate::key::DataKey;
 
 #[derive(Debug, Clone)]
 pub(crate) struct WalConfig {
@@ -15,7 +15,7 @@ pub(crate) struct WalConfig {
     pub(crate) segment_bytes: u64,
     /// Whether the member is known to have written a log before. If so, a missing log is an error.
     pub(crate) has_state: bool,
-    pub(crate) keys: KeyRing,
+    pub(crate) key: DataKey,
     /// The size of the in-memory cache for the newest entries.
     pub(crate) cache_bytes: usize,
     pub(crate) device: Arc<dyn Device>,

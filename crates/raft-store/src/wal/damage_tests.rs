@@ -184,9 +184,7 @@ fn the_raft_log_stays_usable_after_a_crash_while_creating_a_segment_file() {
     drop(wal);
     let whole = files(dir.path());
     let next = segment::path_of(dir.path(), 2);
-    let mut header = segment::new_header(2, &config(dir.path()).keys.current)
-        .0
-        .to_vec();
+    let mut header = segment::new_header(2, &config(dir.path()).key).0.to_vec();
     header.resize(SEGMENT, 0);
     let mut part = header.clone();
     part[40..].fill(0);
@@ -203,7 +201,7 @@ fn the_raft_log_stays_usable_after_a_crash_while_creating_a_segment_file() {
 
 /// Writes a segment in the first release's format, whose header lacks the last entry's index.
 fn first_release(dir: &Path, sequence: u64, previous_end: Option<u64>, indices: &[u64]) -> u64 {
-    let (header, sealer) = segment::new_header(sequence, &config(dir).keys.current);
+    let (header, sealer) = segment::new_header(sequence, &config(dir).key);
     let mut bytes = header.to_vec();
     let mut nonces = Nonces::new();
     let head = Record::Head(Head {

@@ -209,12 +209,6 @@ impl Wal {
         self.0.shared.tail.lock().poison.as_ref().map(copy_of)
     }
 
-    /// Returns whether any segment is encrypted with an older key.
-    pub(crate) fn needs_older_keys(&self) -> bool {
-        let tail = self.0.shared.tail.lock();
-        tail.segments.values().any(|segment| !segment.is_current)
-    }
-
     /// Returns the number of flushes since the log was opened.
     pub(crate) fn flushes(&self) -> u64 {
         self.0.shared.flushes.load(Ordering::Relaxed)

@@ -83,12 +83,9 @@ pub(super) fn recover(config: &WalConfig) -> Result<Recovered, DiskError> {
     let headers = sequences.iter().map(|sequence| {
         let path = segment::path_of(&config.dir, *sequence);
         let header = segment::read_header(&path).map_err(DiskError::io("read", &path))?;
-        match segment::check_header(&header, *sequence, &config.keys) {
-            Ok(sealer) => {
-                let is_current = segment::is_of_key(&header, &config.keys.current);
-                Ok((Some(sealer), is_current))
-            }
-            Err(HeaderError::Damaged) => Ok((None, true)),
+        match segment::check_header(&header, *sequence, &config.key) {
+            Ok(sealer) => Ok(Some(sealer)),
+            Err(HeaderError::Damaged) => Ok(None),
             Err(HeaderError::Format { found }) => Err(DiskError::Format { path, found }),
             Err(HeaderError::OtherKey) => Err(DiskError::OtherKey { path }),
         }
@@ -113,8 +110,8 @@ pub(super) fn recover(config: &WalConfig) -> Result<Recovered, DiskError> {
     let mut sealed = Vec::new();
     let mut uncut = Vec::new();
     let mut resume: Option<Resume> = None;
-    for (nth, (&sequence, (sealer, is_current))) in sequences.iter().zip(sealers).enumerate() {
-        let segment = Arc::new(Segment::open(&config.dir, sequence, sealer, is_current)?);
+    for (nth, (&sequence, sealer)) in sequences.iter().zip(sealers).enumerate() {
+        let segment = Arc::new(Segment::open(&config.dir, sequence, sealer)?);
         let is_last = nth + 1 == sequences.len();
         let read = replay.segment(&segment, is_last)?;
         if read.end > 0 {

@@ -9,7 +9,7 @@ use std::{
 
 use crate::{
     disk::DiskError,
-    key::{DataKey, KeyRing, random},
+    key::{DataKey, random},
     seal::{SALT_BYTES, Sealer},
 };
 
@@ -34,8 +34,6 @@ pub(super) struct Segment {
     pub(super) file: File,
     /// `None` if the header is damaged.
     pub(super) sealer: Option<Sealer>,
-    /// Whether the segment is encrypted with the current data key.
-    pub(super) is_current: bool,
 }
 
 impl Segment {
@@ -43,7 +41,6 @@ impl Segment {
         dir: &Path,
         sequence: u64,
         sealer: Option<Sealer>,
-        is_current: bool,
     ) -> Result<Self, DiskError> {
         let path = path_of(dir, sequence);
         let file = OpenOptions::new()
@@ -56,7 +53,6 @@ impl Segment {
             path,
             file,
             sealer,
-            is_current,
         })
     }
 
@@ -127,7 +123,7 @@ pub(super) fn new_header(sequence: u64, key: &DataKey) -> ([u8; FILE_HEADER_BYTE
 pub(super) fn check_header(
     bytes: &[u8],
     sequence: u64,
-    keys: &KeyRing,
+    key: &DataKey,
 ) -> Result<Sealer, HeaderError> {
     let Some(header) = bytes.first_chunk::<FILE_HEADER_BYTES>() else {
         return Err(HeaderError::Damaged);
@@ -152,16 +148,12 @@ pub(super) fn check_header(
     if header[16..KEY_AT] != sequence.to_le_bytes() || padding.iter().any(|b| *b != 0) {
         return Err(HeaderError::Damaged);
     }
-    let key = keys.find(&header[KEY_AT..SALT_AT]);
-    let key = key.ok_or(HeaderError::OtherKey)?;
+    if header[KEY_AT..SALT_AT] != key.id() {
+        return Err(HeaderError::OtherKey);
+    }
     let salt = header[SALT_AT..].first_chunk();
     let salt = salt.expect("the header goes on behind the salt");
     Ok(Sealer::of_segment(key, salt))
-}
-
-/// Returns whether a segment with this header is encrypted with `key`.
-pub(super) fn is_of_key(header: &[u8], key: &DataKey) -> bool {
-    header.get(KEY_AT..SALT_AT) == Some(&key.id()[..])
 }
 
 /// Reads a segment's header. The result is shorter if the file is truncated.

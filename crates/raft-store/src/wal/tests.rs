@@ -11,14 +11,14 @@ use super::{segment::FILE_HEADER_BYTES, *};
 use crate::{
     disk::DiskError,
     stored::{Ballot, Body, Item, Members, Point},
-    tests::world::keys,
+    tests::world::key,
 };
 
 pub(super) fn config(dir: &Path) -> WalConfig {
     WalConfig {
         dir: dir.to_owned(),
         member: 1,
-        keys: keys(),
+        key: key(),
         segment_bytes: 4096,
         has_state: false,
         cache_bytes: 2000,

@@ -161,14 +161,13 @@ impl Active {
 
     /// Creates an empty segment from a zeroed file.
     fn new(config: &WalConfig, sequence: u64, file: File, capacity: u64) -> Self {
-        let (header, sealer) = segment::new_header(sequence, &config.keys.current);
+        let (header, sealer) = segment::new_header(sequence, &config.key);
         Self {
             segment: Arc::new(Segment {
                 sequence,
                 path: segment::path_of(&config.dir, sequence),
                 file,
                 sealer: Some(sealer),
-                is_current: true,
             }),
             header: Some(header),
             capacity,
@@ -223,7 +222,6 @@ impl Writer {
             rotated_at: None,
         };
         let segment = writer.active.segment.clone();
-        let is_current = segment.is_current;
         writer
             .shared
             .tail
@@ -232,9 +230,6 @@ impl Writer {
             .insert(segment.sequence, segment);
         if writer.active.header.is_some() {
             writer.begin_segment(previous_end)?;
-        } else if !is_current {
-            // Never encrypt new records with an older key.
-            writer.rotate(0)?;
         } else {
             writer.put_head(None)?;
         }

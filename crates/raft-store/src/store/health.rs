@@ -20,8 +20,6 @@ pub struct MemberHealth {
     pub matched: Option<u64>,
     /// Whether the member has responded within twice the followers' election timeout.
     pub reachable: bool,
-    /// The time since the leader sent the last message that the member answered. Zero for the leader itself.
-    pub last_contact: Option<Duration>,
 }
 
 /// The number of reachable voters, out of a set of voters.
@@ -104,7 +102,6 @@ impl Store {
                 voter: member.voter,
                 matched,
                 reachable: last_contact.is_some_and(|ago| ago <= timeout),
-                last_contact,
             }
         });
         members.collect()
@@ -161,7 +158,6 @@ mod tests {
             voter: true,
             matched: None,
             reachable,
-            last_contact: None,
         };
         voters.iter().map(member).collect()
     }

@@ -4,13 +4,12 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use futures_util::future::BoxFuture;
 use shoal_raft_store::{State, Store};
-use shoal_transport::session;
 use shoal_types::{
     NodeId,
     object::NodeState,
     wire::{Open, VolumeUsage},
 };
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 
 use crate::{Control, hub::Hub};
@@ -165,10 +164,5 @@ async fn repeat(hub: Arc<Hub>, batch: Batch) {
 }
 
 async fn measure(hub: &Hub, node: NodeId, names: Vec<String>) -> Option<Sizes> {
-    let ask = async {
-        let stream = hub.open_stream(node, Open::VolumeUsage(names)).await?;
-        let (_to_agent, mut from_agent) = session::open::<Sizes, Sizes, _>(stream);
-        from_agent.receive().await.ok().flatten()
-    };
-    timeout(TIMEOUT, ask).await.ok().flatten()
+    hub.ask(node, Open::VolumeUsage(names), TIMEOUT).await
 }

@@ -3,7 +3,6 @@
 use std::{sync::Arc, time::Duration};
 
 use futures_util::{StreamExt, future::BoxFuture, stream};
-use shoal_transport::session;
 use shoal_types::{
     object::{Node, NodeState},
     wire::{Open, TrafficTotals},
@@ -62,13 +61,7 @@ impl Control {
             return (node, None);
         }
 
-        let ask = async {
-            let stream = self.hub.open_stream(node.id, Open::Traffic).await?;
-            let (_to_agent, mut from_agent) =
-                session::open::<TrafficTotals, TrafficTotals, _>(stream);
-            from_agent.receive().await.ok().flatten()
-        };
-        let totals = timeout(NODE_TIMEOUT, ask).await.ok().flatten();
+        let totals = self.hub.ask(node.id, Open::Traffic, NODE_TIMEOUT).await;
         (node, totals)
     }
 }

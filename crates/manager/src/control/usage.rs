@@ -3,13 +3,11 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use futures_util::{StreamExt, future::BoxFuture, stream};
-use shoal_transport::session;
 use shoal_types::{
     ContainerId, NodeId, ServiceId,
     object::{Node, NodeState},
     wire::{History, Open, Period},
 };
-use tokio::time::timeout;
 
 use super::handle::Control;
 use crate::usage::{ClusterUsage, ServiceHistory, limit_sample};
@@ -65,11 +63,6 @@ impl Control {
         if node.status.state == NodeState::Down {
             return (hostname, None);
         }
-        let ask = async {
-            let stream = self.hub.open_stream(node.id, open).await?;
-            let (_to_agent, mut from_agent) = session::open::<History, History, _>(stream);
-            from_agent.receive().await.ok().flatten()
-        };
-        (hostname, timeout(NODE_TIMEOUT, ask).await.ok().flatten())
+        (hostname, self.hub.ask(node.id, open, NODE_TIMEOUT).await)
     }
 }

@@ -8,9 +8,10 @@ mod sessions;
 mod tickets;
 mod time;
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
+use serde::de::DeserializeOwned;
 use shoal_raft_store::State;
 use shoal_transport::{clock, stream::Stream};
 use shoal_types::{
@@ -18,7 +19,7 @@ use shoal_types::{
     object::NodeFault,
     wire::{Assignments, NodeUsage, Open, TrafficReport, backup},
 };
-use tokio::sync::watch;
+use tokio::{sync::watch, time::timeout};
 
 use self::{
     replicas::Replicas, reports::Reports, sessions::Sessions, tickets::Tickets, time::ClusterTime,
@@ -116,7 +117,7 @@ impl Hub {
     }
 
     /// Records for how long a copy has paused the writers of these volumes.
-    pub(crate) fn note_pause(&self, names: &[String], pause: std::time::Duration, is_over: bool) {
+    pub(crate) fn note_pause(&self, names: &[String], pause: Duration, is_over: bool) {
         self.usage
             .send_if_modified(|usage| usage.note_pause(names, pause, is_over));
     }
@@ -166,6 +167,21 @@ impl Hub {
     pub(crate) async fn open_stream(&self, node: NodeId, open: Open) -> Option<Stream> {
         let session = self.sessions.get(node)?;
         self.tickets.request(&session, open).await
+    }
+
+    /// Returns the single answer of `node` to `open`, or `None` if none arrives within `limit`.
+    pub(crate) async fn ask<T: DeserializeOwned>(
+        &self,
+        node: NodeId,
+        open: Open,
+        limit: Duration,
+    ) -> Option<T> {
+        let answer = async {
+            let stream = self.open_stream(node, open).await?;
+            let (_to_agent, mut from_agent) = shoal_transport::session::open::<T, T, _>(stream);
+            from_agent.receive().await.ok().flatten()
+        };
+        timeout(limit, answer).await.ok().flatten()
     }
 
     /// Returns the newest state from which a node has got assignments.

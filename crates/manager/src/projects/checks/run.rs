@@ -12,7 +12,7 @@ use futures_util::{
     stream::FuturesUnordered,
 };
 use shoal_raft_store::{ProposeError, State, Store};
-use shoal_transport::{clock, session};
+use shoal_transport::clock;
 use shoal_types::{
     NodeId, TaskId, Timestamp,
     behavior::{LossKind, Probe},
@@ -20,7 +20,7 @@ use shoal_types::{
     spec::stack_of,
     wire::Open,
 };
-use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tokio::time::{Instant, sleep, sleep_until};
 
 use super::{
     subject::{self, Request, has_replaced_path},
@@ -80,24 +80,21 @@ async fn observe(state: &State, hub: &Hub, stack: &str, request: &Request) -> An
 
     let mut requests = Vec::new();
     for (node, probes) in by_node {
-        requests.push(timeout(NODE_TIMEOUT, ask(hub, node, probes)));
+        requests.push(ask(hub, node, probes));
     }
     join_all(requests)
         .await
         .into_iter()
         .flatten()
         .flatten()
-        .flatten()
         .collect()
 }
 
 async fn ask(hub: &Hub, node: NodeId, probes: BTreeMap<TaskId, Probe>) -> Option<Answers> {
-    let stream = hub
-        .open_stream(node, Open::Observe(serde_json::to_string(&probes).ok()?))
-        .await?;
-    let (_to_agent, mut from_agent) = session::open::<String, String, _>(stream);
+    let open = Open::Observe(serde_json::to_string(&probes).ok()?);
+    let answer: String = hub.ask(node, open, NODE_TIMEOUT).await?;
 
-    let mut answers: Answers = serde_json::from_str(&from_agent.receive().await.ok()??).ok()?;
+    let mut answers: Answers = serde_json::from_str(&answer).ok()?;
     answers.retain(|task, _| probes.contains_key(task));
     Some(answers)
 }

@@ -155,27 +155,25 @@ impl Manager {
                 tasks,
             }));
 
-            manager.spawn_controller(|own, stop| {
-                transfer::run(own.0.port.store.clone(), own.0.port.hub.clone(), stop)
+            manager.spawn_controller(|own| {
+                transfer::run(own.0.port.store.clone(), own.0.port.hub.clone())
             });
-            manager.spawn_controller(|own, stop| alerts::run(own.0.port.clone(), own.node(), stop));
-            manager.spawn_controller(|own, stop| backups::run(own.control(), own.node(), stop));
-            manager.spawn_controller(|own, stop| {
-                certify::run(own.control(), own.0.port.hub.clone(), stop)
-            });
+            manager.spawn_controller(|own| alerts::run(own.0.port.clone(), own.node()));
+            manager.spawn_controller(|own| backups::run(own.control(), own.node()));
+            manager.spawn_controller(|own| certify::run(own.control(), own.0.port.hub.clone()));
             Ok(manager)
         })
     }
 
     /// Starts a task that changes other objects than nodes, and so must pause during an import.
-    fn spawn_controller<F>(&self, run: fn(&Self, CancellationToken) -> F)
+    fn spawn_controller<F>(&self, run: fn(&Self) -> F)
     where
         F: Future<Output = ()> + Send + 'static,
     {
         let manager = self.clone();
         let task = async move {
             let Inner { port, stop, .. } = &*manager.0;
-            let controller = recovery::outside_import(&port.store, || run(&manager, stop.clone()));
+            let controller = recovery::outside_import(&port.store, || run(&manager));
             stop.run_until_cancelled(controller).await;
         };
         self.0.tasks.spawn_on(task, &crate::executor::controllers());

@@ -16,7 +16,7 @@ use shoal_types::{
     wire::{Open, VolumeAction, VolumeRequest},
 };
 use tokio::time::{self, Instant};
-use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
+use tokio_util::task::AbortOnDropHandle;
 use tracing::{info, warn};
 
 use self::relay::Failure;
@@ -37,19 +37,17 @@ const MAX_IMAGE_RETRY: Duration = Duration::from_mins(1);
 const EXPIRY_DELAY: Duration = Duration::from_secs(10);
 const EXPIRY_INTERVAL: Duration = Duration::from_hours(1);
 
-/// Runs whenever this manager is the leader, until `stop`.
-pub(crate) async fn run(store: Store, hub: Arc<Hub>, stop: CancellationToken) {
-    let mut leading = hub.sessions.leading();
-    loop {
-        let is_leading = *leading.borrow_and_update();
-        // All arms are cancel-safe, because every step of a move can be repeated.
-        tokio::select! {
-            () = run_passes(&store, &hub), if is_leading => return,
-            () = operations::run(&store, &hub), if is_leading => return,
-            () = discard_expired(&store, &hub), if is_leading => return,
-            changed = leading.changed() => if changed.is_err() { return },
-            () = stop.cancelled() => return,
-        }
+/// Runs whenever this manager is the leader.
+pub(crate) async fn run(store: Store, hub: Arc<Hub>) {
+    hub.sessions.while_leading(|| lead(&store, &hub)).await;
+}
+
+async fn lead(store: &Store, hub: &Arc<Hub>) {
+    // All arms are cancel-safe, because every step of a move can be repeated.
+    tokio::select! {
+        () = run_passes(store, hub) => {}
+        () = operations::run(store, hub) => {}
+        () = discard_expired(store, hub) => {}
     }
 }
 

@@ -61,15 +61,8 @@ impl Control {
 
 /// Runs whenever this manager is the leader, until `stop`.
 pub(crate) async fn run(store: Store, hub: Arc<Hub>, stop: CancellationToken) {
-    let mut leading = hub.sessions.leading();
-    loop {
-        let is_leading = *leading.borrow_and_update();
-        tokio::select! {
-            () = lead(&store, &hub), if is_leading => return,
-            changed = leading.changed() => if changed.is_err() { return },
-            () = stop.cancelled() => return,
-        }
-    }
+    let terms = hub.sessions.while_leading(|| lead(&store, &hub));
+    stop.run_until_cancelled(terms).await;
 }
 
 /// Keeps one job running for each batch. Returns when the store stops.

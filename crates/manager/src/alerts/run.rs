@@ -13,7 +13,6 @@ use tokio::{
     sync::watch,
     time::{Instant, sleep},
 };
-use tokio_util::sync::CancellationToken;
 
 use super::{
     deliver::{cluster_id, deliver},
@@ -32,7 +31,7 @@ const MAX_TEXT: usize = 500;
 /// The delay after a state change, so that a busy cluster's changes are handled in batches.
 const DEBOUNCE: Duration = Duration::from_millis(100);
 
-pub(crate) async fn run(port: Arc<Port>, node: NodeId, stop: CancellationToken) {
+pub(crate) async fn run(port: Arc<Port>, node: NodeId) {
     let mut states = port.store.watch();
     let (mut running, mut loops) = (BTreeSet::new(), FuturesUnordered::new());
     loop {
@@ -45,7 +44,6 @@ pub(crate) async fn run(port: Arc<Port>, node: NodeId, stop: CancellationToken) 
         tokio::select! {
             Some(id) = loops.next() => { running.remove(&id); }
             is_open = next_change(&mut states) => if !is_open { return },
-            () = stop.cancelled() => return,
         }
     }
 }

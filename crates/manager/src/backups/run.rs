@@ -10,7 +10,6 @@ use shoal_types::{
     object::{BackupConfig, CLUSTER_BACKUP},
 };
 use tokio::time::{Instant, sleep};
-use tokio_util::sync::CancellationToken;
 
 use super::{
     jobs::Worker,
@@ -27,18 +26,11 @@ const COMPARE_INTERVAL: Duration = Duration::from_secs(5);
 /// The time that the previous leader's node gets to finish creating a repository.
 const CREATION_GRACE: Duration = Duration::from_secs(20);
 
-/// Runs whenever this manager is the leader, until `stop`.
-pub(crate) async fn run(control: Control, node: NodeId, stop: CancellationToken) {
-    let mut leading = control.hub.sessions.leading();
-    loop {
-        let is_leading = *leading.borrow_and_update();
-        // All arms are cancel-safe, because every job can be repeated.
-        tokio::select! {
-            () = lead(&control, node), if is_leading => return,
-            changed = leading.changed() => if changed.is_err() { return },
-            () = stop.cancelled() => return,
-        }
-    }
+/// Runs whenever this manager is the leader.
+pub(crate) async fn run(control: Control, node: NodeId) {
+    // A term may end at any point, because every job can be repeated.
+    let sessions = &control.hub.sessions;
+    sessions.while_leading(|| lead(&control, node)).await;
 }
 
 /// Returns when the store stops.

@@ -9,7 +9,6 @@ use shoal_raft_store::{Change, Commits, ObjectChange, ProposeError, RecvError, S
 use shoal_transport::clock;
 use shoal_types::{Version, object::AnyNamed};
 use tokio::time::sleep;
-use tokio_util::sync::CancellationToken;
 
 use super::{
     execute::Executor,
@@ -24,8 +23,8 @@ const MAX_SLEEP: Duration = Duration::from_mins(1);
 
 type Finished = (Job, Result<Outcome, AcmeError>);
 
-/// Runs the loop whenever this manager is the leader, until `stop` is cancelled.
-pub(crate) async fn run(control: Control, hub: Arc<Hub>, stop: CancellationToken) {
+/// Runs the loop whenever this manager is the leader.
+pub(crate) async fn run(control: Control, hub: Arc<Hub>) {
     let mut leading = hub.sessions.leading();
     loop {
         let is_leader = *leading.borrow_and_update();
@@ -33,7 +32,6 @@ pub(crate) async fn run(control: Control, hub: Arc<Hub>, stop: CancellationToken
         tokio::select! {
             () = Box::pin(lead(&control, &hub)).then(|_| sleep(RETRY)), if is_leader => {}
             changed = leading.changed() => if changed.is_err() { return },
-            () = stop.cancelled() => return,
         }
     }
 }

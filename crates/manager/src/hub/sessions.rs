@@ -83,6 +83,18 @@ impl Sessions {
         self.leading.subscribe()
     }
 
+    /// Starts `lead` for each term of this manager, and drops it when the term ends. Returns when `lead` does.
+    pub(crate) async fn while_leading<F: Future<Output = ()>>(&self, lead: impl Fn() -> F) {
+        let mut leading = self.leading();
+        loop {
+            let is_leading = *leading.borrow_and_update();
+            tokio::select! {
+                () = Box::pin(lead()), if is_leading => return,
+                changed = leading.changed() => if changed.is_err() { return },
+            }
+        }
+    }
+
     /// Returns the period at which agents must send heartbeats.
     pub(crate) fn heartbeat_period(&self, state: &State) -> Duration {
         self.config.in_cluster(state).heartbeat

@@ -103,7 +103,7 @@ async fn lead(store: &Store, hub: &Arc<Hub>) {
 }
 
 fn batches(state: &State, viewed: &BTreeMap<String, Instant>) -> Vec<Batch> {
-    let has_backups = state.backup_config().is_some_and(|c| c.body.is_enabled);
+    let has_backups = state.has_backups();
     let mut names = BTreeMap::<(NodeId, bool), Vec<String>>::new();
     for volume in state.volumes() {
         if let Some(home) = volume.body.home.and_then(|home| state.node(&home))

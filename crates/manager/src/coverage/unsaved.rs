@@ -70,13 +70,6 @@ impl fmt::Display for Unsaved {
     }
 }
 
-/// Returns whether `status` and plans name unsaved data.
-pub(crate) fn is_reported(state: &State) -> bool {
-    state
-        .backup_config()
-        .is_some_and(|config| config.body.is_enabled)
-}
-
 pub(crate) fn all(state: &State) -> BTreeSet<Unsaved> {
     let mut found: BTreeSet<_> = state
         .services()
@@ -103,7 +96,7 @@ pub fn data_without_backup(state: &State) -> Vec<String> {
 /// Returns a plan's lines about the backups of `services`. `state` has their new specs.
 pub fn backup_notes(state: &State, services: &[String]) -> BTreeSet<String> {
     let mut notes = BTreeSet::new();
-    if !is_reported(state) {
+    if !state.has_backups() {
         return notes;
     }
 
@@ -169,10 +162,7 @@ fn of_service(state: &State, service: &Service) -> Vec<Unsaved> {
         .flat_map(|mount| of_mount(state, service, mount))
         .collect();
     // Turning backups on gives these volumes a home, except those of a global service.
-    if state
-        .backup_config()
-        .is_some_and(|config| config.body.is_enabled)
-    {
+    if state.has_backups() {
         found.extend(of_copies(
             state,
             anonymous::copies(state, &service.anonymous_prefix()),

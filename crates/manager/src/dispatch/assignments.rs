@@ -247,9 +247,7 @@ pub fn assignments_with(shared: &mut SharedParts, state: &State, node: NodeId) -
         extensions.unlimited_logs = state
             .cluster()
             .is_some_and(|cluster| cluster.extensions.unlimited_logs);
-        extensions.has_backups = state
-            .backup_config()
-            .is_some_and(|config| config.body.is_enabled);
+        extensions.has_backups = state.has_backups();
     }
     // A manager decides from its own state.
     if let Some(own) = own.filter(|own| !own.is_manager()) {

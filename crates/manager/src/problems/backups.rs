@@ -102,7 +102,7 @@ fn check_repository(findings: &mut Findings<'_>, status: &BackupStatus) {
 
 fn check_rival(findings: &mut Findings<'_>) {
     let state = findings.state;
-    if state.backup_config().is_some_and(|own| own.body.is_enabled)
+    if state.has_backups()
         && let Some(record) = state.backup_record(CLUSTER_BACKUP)
         && let Some(rival) = &record.extensions.rival
     {
@@ -132,7 +132,7 @@ fn check_rival(findings: &mut Findings<'_>) {
 /// Any node can become a home, so a missing restic is reported before a backup fails.
 fn check_programs(findings: &mut Findings<'_>) {
     let state = findings.state;
-    let has_backups = state.backup_config().is_some_and(|c| c.body.is_enabled);
+    let has_backups = state.has_backups();
     for node in state.nodes() {
         let reported = &node.description.extensions;
         let lacks = |program: &str| {

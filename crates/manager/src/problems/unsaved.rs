@@ -11,7 +11,7 @@ use crate::coverage::unsaved::{self, Reason, Unsaved};
 
 pub(super) fn check(findings: &mut Findings<'_>) {
     let state = findings.state;
-    if !unsaved::is_reported(state) {
+    if !state.has_backups() {
         return;
     }
 

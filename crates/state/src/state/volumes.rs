@@ -44,6 +44,11 @@ impl State {
         self.list::<kind::BackupConfig>().next()
     }
 
+    /// Returns whether the cluster has a backup target, and backups are not turned off.
+    pub fn has_backups(&self) -> bool {
+        self.backup_config().is_some_and(|c| c.body.is_enabled)
+    }
+
     /// Returns the record of the backups of a volume, or of the cluster.
     pub fn backup_record(&self, name: &str) -> Option<&Arc<BackupRecord>> {
         self.get_by_name::<kind::BackupRecord>(name)

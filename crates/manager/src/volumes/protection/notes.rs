@@ -104,10 +104,6 @@ fn possible_copies(state: &State, protect: &Protect, planned: &Planned<'_>) -> u
     nodes.take(protect.copies.into()).count().max(1)
 }
 
-fn has_target(state: &State) -> bool {
-    state.backup_config().is_some_and(|c| c.body.is_enabled)
-}
-
 /// Describes the parts of the protection that will apply.
 fn effects(
     state: &State,
@@ -139,13 +135,13 @@ fn effects(
         }
     }
 
-    let has_backups = has_target(state) && protect.backup != BackupTimes::Off;
+    let has_backups = state.has_backups() && protect.backup != BackupTimes::Off;
     lines.push(survival(state, copies, has_backups).to_owned());
 
     let keep = retention(state, protect.keep);
     match protect.backup {
         BackupTimes::Off => lines.push("no backups, as requested".to_owned()),
-        _ if !has_target(state) => {}
+        _ if !state.has_backups() => {}
         BackupTimes::Hourly => lines.push(format!("hourly backups, keeping {keep}")),
         BackupTimes::Daily => lines.push(format!("daily backups, keeping {keep}")),
         BackupTimes::At(_) => lines.push(format!("scheduled backups, keeping {keep}")),
@@ -170,7 +166,7 @@ fn survival(state: &State, copies: usize, has_backups: bool) -> &'static str {
             "if its server is lost, so are the writes since the last backup"
         }
         (..=1, _) => "if its server is lost, so is its data",
-        (_, ..=1) if has_target(state) => {
+        (_, ..=1) if state.has_backups() => {
             "survives the loss of a worker; without the only manager there is no failover, and \
              shoal recover continues on the surviving copy"
         }
@@ -201,7 +197,7 @@ fn gaps(
         ));
     }
     lines.extend(obstacle.map(|reason| format!("no automatic failover: {reason}")));
-    if protect.backup != BackupTimes::Off && !has_target(state) {
+    if protect.backup != BackupTimes::Off && !state.has_backups() {
         lines.push("no backups: the cluster needs a target (shoal backup init)".to_owned());
     }
     lines

@@ -6,13 +6,12 @@ use futures_util::future::BoxFuture;
 use shoal_raft_store::{State, Store};
 use shoal_types::{
     NodeId,
-    object::NodeState,
     wire::{Open, VolumeUsage},
 };
 use tokio::time::{Instant, sleep};
 use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 
-use crate::{Control, hub::Hub};
+use crate::{Control, hub::Hub, volumes::nodes::is_lost};
 
 /// The time between the measurements of an image, which reports its size at once.
 const IMAGE_INTERVAL: Duration = Duration::from_secs(10);
@@ -51,7 +50,7 @@ impl Control {
     /// Measures volumes now. The result omits those for which `node` gives no answer.
     pub fn measure_volumes(&self, node: NodeId, names: Vec<String>) -> BoxFuture<'_, Sizes> {
         Box::pin(async move {
-            if !can_answer(&self.store.state(), node) {
+            if is_lost(&self.store.state(), node) {
                 return Sizes::new();
             }
             measure(&self.hub, node, names).await.unwrap_or_default()
@@ -112,7 +111,7 @@ fn batches(state: &State, viewed: &BTreeMap<String, Instant>) -> Vec<Batch> {
                 || copy.is_image
                 || volume.extensions.protect.is_some()
                 || viewed.contains_key(&volume.name))
-            && can_answer(state, home.id)
+            && !is_lost(state, home.id)
         {
             let batch = names.entry((home.id, copy.is_image)).or_default();
             batch.push(volume.name.clone());
@@ -125,12 +124,6 @@ fn batches(state: &State, viewed: &BTreeMap<String, Instant>) -> Vec<Batch> {
         names,
     };
     names.into_iter().map(batch).collect()
-}
-
-fn can_answer(state: &State, node: NodeId) -> bool {
-    state
-        .node(&node)
-        .is_some_and(|node| node.status.state != NodeState::Down)
 }
 
 async fn repeat(hub: Arc<Hub>, batch: Batch) {

@@ -6,7 +6,6 @@ use parking_lot::Mutex;
 use shoal_raft_store::State;
 use shoal_types::{
     NodeId,
-    object::NodeState,
     wire::{
         Open,
         backup::{Action, Backup, Event, Failure, Outcome, Progress, Repository, Request},
@@ -20,6 +19,8 @@ use crate::{
     name_locks::NameLocks,
     transfer::relay::{self, Problem},
 };
+
+pub(super) use crate::projects::stacks::is_down;
 
 /// A node reports progress every second, so a stream that is silent for this long is lost.
 const SILENCE: Duration = Duration::from_secs(45);
@@ -118,11 +119,6 @@ pub(crate) async fn list(
 ) -> Result<Vec<Backup>, Failure> {
     let outcome = perform(hub, node, Action::List { repository }).await?;
     Ok(outcome.backups)
-}
-
-pub(super) fn is_down(state: &State, node: NodeId) -> bool {
-    let node = state.node(&node);
-    node.is_none_or(|node| node.status.state == NodeState::Down)
 }
 
 /// Returns the failure's message with the name of its node.

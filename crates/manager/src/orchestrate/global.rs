@@ -11,9 +11,12 @@ use shoal_types::{
 use super::{
     outage::may_return,
     slot::{SlotSelection, SlotTasks},
-    view::{ServiceView, keeps_tasks},
+    view::ServiceView,
 };
-use crate::schedule::{Constraint, has_devices, runs_image};
+use crate::{
+    schedule::{Constraint, has_devices, runs_image},
+    volumes::nodes::is_usable,
+};
 
 /// Keeps one task on each node that meets the constraints. A paused node keeps its task, but gets
 /// none if it has none yet.
@@ -56,7 +59,7 @@ pub(super) fn eligible<'a>(view: &ServiceView<'a>) -> Vec<&'a Node> {
     };
     let nodes = view.state.nodes().map(AsRef::as_ref);
     let mut nodes: Vec<&Node> = nodes
-        .filter(|node| keeps_tasks(node))
+        .filter(|node| is_usable(node))
         .filter(|node| constraints.iter().all(|c| c.matches(node)))
         .collect();
 

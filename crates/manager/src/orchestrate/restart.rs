@@ -13,8 +13,9 @@ use super::{
     outage::may_return,
     plan::{Action, ServicePlan},
     slot::{SlotTasks, should_restart},
-    view::{ServiceView, keeps_tasks, ran, starts_first, update_order},
+    view::{ServiceView, ran, starts_first, update_order},
 };
+use crate::volumes::nodes::is_usable;
 
 /// How long a successor waits for its predecessor to stop, in addition to the predecessor's grace
 /// period (SwarmKit `defaultOldTaskTimeout`).
@@ -97,7 +98,7 @@ fn replacement(
     let outdated = !live.is_empty() && (is_dirty(view, newest) || is_leaving(view, newest));
     // A task that is stopped only to move its volume has not failed, so the restart policy does not apply.
     let is_moved = (view.is_evicted(newest) || view.is_away_from_group(newest))
-        && view.node_of(newest).is_some_and(|node| keeps_tasks(node));
+        && view.node_of(newest).is_some_and(|node| is_usable(node));
     // Nor has a task that its node stopped because the owner of its network exited.
     let has_lost_network = newest.status.state == TaskState::Shutdown
         && newest.spec.extensions.options.network_owner().is_some();

@@ -6,11 +6,11 @@ use shoal_raft_store::State;
 use shoal_types::{
     Desired, TaskId, TaskState, Timestamp,
     object::{Node, NodeState, Service, Task, UpdateState},
-    spec::{Availability, UpdateOrder},
+    spec::UpdateOrder,
 };
 
 use super::dirty::is_dirty;
-use crate::volumes::{self, groups::membership};
+use crate::volumes::{self, groups::membership, nodes::is_usable};
 
 /// A service and all of its tasks, at one moment.
 pub(crate) struct ServiceView<'a> {
@@ -44,7 +44,7 @@ impl ServiceView<'_> {
             volumes::is_moving_out(self.state, task)
                 || membership(self.state, self.service).is_some_and(|group| group.is_moving)
         };
-        let is_kept = keeps_tasks(node)
+        let is_kept = is_usable(node)
             || (node.status.state != NodeState::Down && is_moving())
             || self.drain_deadline(task).is_some();
         !is_kept || self.is_evicted(task) || self.is_away_from_group(task)
@@ -58,7 +58,7 @@ impl ServiceView<'_> {
         }
 
         self.node_of(task)
-            .filter(|node| !keeps_tasks(node) && node.status.state != NodeState::Down)?;
+            .filter(|node| !is_usable(node) && node.status.state != NodeState::Down)?;
         volumes::commands::deadline(self.state, self.service, task, self.now)
     }
 
@@ -161,11 +161,6 @@ pub(super) fn starts_first(state: &State, service: &Service, order: UpdateOrder)
         && !volumes::servers::is_server(&service.spec)
         && !volumes::groups::writes_path_alone(state, service)
         && !volumes::anonymous::are_exclusive(state, service)
-}
-
-/// Returns whether tasks may stay on the node. A paused, silent or reconnecting node keeps its tasks.
-pub(crate) fn keeps_tasks(node: &Node) -> bool {
-    node.status.state != NodeState::Down && node.spec.availability != Availability::Drain
 }
 
 /// Returns an upper bound on how long an ended task ran. If this leader did not observe the end, the task's whole lifetime is

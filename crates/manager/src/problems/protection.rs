@@ -5,7 +5,7 @@ use std::time::Duration;
 use shoal_raft_store::State;
 use shoal_types::{
     NodeId, TaskState,
-    object::{NodeState, ReplicaState, Replication, Volume, VolumeCopy},
+    object::{ReplicaState, Replication, Volume, VolumeCopy},
     spec::{Availability, Failover, Protect},
 };
 
@@ -17,7 +17,7 @@ use super::{
 };
 use crate::{
     schedule::takes_new_tasks,
-    volumes::{self, volume_services},
+    volumes::{self, nodes::is_lost, volume_services},
 };
 
 /// Covers an election, a restart of a daemon, and the choice of a new replica.
@@ -44,7 +44,7 @@ pub(super) fn check(findings: &mut Findings<'_>) {
         // A lost home is reported as `volume_waiting`.
         if let Some(protect) = volume.extensions.protect.as_deref()
             && protect.copies > 1
-            && volume.body.home.is_some_and(|home| is_up(state, home))
+            && volume.body.home.is_some_and(|home| !is_lost(state, home))
             && volume.body.has_data
             && volume.extensions.operation.is_none()
             && !volume_services(state, volume).is_empty()
@@ -54,11 +54,6 @@ pub(super) fn check(findings: &mut Findings<'_>) {
             check_lease(findings, volume, protect, replication);
         }
     }
-}
-
-fn is_up(state: &State, id: NodeId) -> bool {
-    let node = state.node(&id);
-    node.is_some_and(|node| node.status.state != NodeState::Down)
 }
 
 fn name_of(state: &State, id: NodeId) -> String {
@@ -164,7 +159,7 @@ fn check_image(findings: &mut Findings<'_>, volume: &Volume, replication: &Repli
 fn check_home(findings: &mut Findings<'_>, volume: &Volume) {
     let (state, usage) = (findings.state, findings.usage);
     if let Some(home) = volume.body.home.and_then(|home| state.node(&home))
-        && is_up(state, home.id)
+        && !is_lost(state, home.id)
         && usage
             .faults(home)
             .iter()
@@ -217,7 +212,7 @@ pub(super) fn failover_advice(findings: &Findings<'_>, volume: &Volume) -> Optio
         Some(lag) => format!("of the last {}", rounded(lag)),
         None => "since its last update".to_owned(),
     };
-    let is_home_up = volume.body.home.is_some_and(|home| is_up(state, home));
+    let is_home_up = volume.body.home.is_some_and(|home| !is_lost(state, home));
     let force = if is_home_up { " --force" } else { "" };
     let record = volume.extensions.replication.as_ref()?;
     let has_eligible = replicas
@@ -343,7 +338,7 @@ fn check_lag(
         };
 
         let cause = match error {
-            _ if !is_up(state, *node) => ": that node is down".to_owned(),
+            _ if is_lost(state, *node) => ": that node is down".to_owned(),
             Some(error) => format!(": {error}"),
             None => String::new(),
         };

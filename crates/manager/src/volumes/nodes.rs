@@ -41,6 +41,7 @@ pub(crate) fn is_ready(state: &State, node: NodeId) -> bool {
     node.is_some_and(|node| node.status.state == NodeState::Ready)
 }
 
+/// Returns whether tasks may stay on the node. A paused, silent or reconnecting node keeps its tasks.
 pub(crate) fn is_usable(node: &Node) -> bool {
     node.status.state != NodeState::Down && !is_drained(node)
 }

@@ -21,6 +21,8 @@ use crate::volumes::{
     },
 };
 
+pub(crate) use super::split::has_started;
+
 pub(crate) type Nodes = BTreeSet<NodeId>;
 
 /// The location of a host path that a member writes to.
@@ -222,11 +224,6 @@ fn last_tasks<'s>(state: &'s State, member: &Member<'_>) -> BTreeMap<&'s TaskSlo
         .into_iter()
         .map(|task| (&task.slot, &**task))
         .collect()
-}
-
-pub(crate) fn has_started(task: &Task) -> bool {
-    let state = task.status.state;
-    task.node.is_some() && state >= TaskState::Starting && state != TaskState::Rejected
 }
 
 /// Returns the node that the member's constraints name by its ID or host name.

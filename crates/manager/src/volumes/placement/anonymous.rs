@@ -8,13 +8,13 @@ use std::{collections::BTreeSet, ops::Bound};
 use rand::Rng;
 use shoal_raft_store::{Change, State};
 use shoal_types::{
-    NodeId, Slot, TaskState, Timestamp,
+    NodeId, Slot, Timestamp,
     object::{Node, NodeState, Service, Task, TaskSlot, Volume, VolumeClaim, VolumeCopy},
     spec::{VolumePolicy, stack_of},
 };
 
 use crate::volumes::{
-    copies::{outage, outdated::outdated},
+    copies::{outage, outdated::outdated, split::has_started},
     homes::adopt::found_volume,
     mounts,
     moves::plan::{Step, delay, start_move},
@@ -102,13 +102,9 @@ pub(crate) fn last_owner<'a>(
 ) -> Option<&'a Task> {
     state.nodes().find(|node| has_task_volumes(node, service))?;
 
-    let owners = state.tasks_of(service.id).filter(|task| {
-        task.slot == *slot
-            && !task.extensions.keeps_anonymous
-            && task.node.is_some()
-            && task.status.state >= TaskState::Starting
-            && task.status.state != TaskState::Rejected
-    });
+    let owners = state
+        .tasks_of(service.id)
+        .filter(|task| task.slot == *slot && !task.extensions.keeps_anonymous && has_started(task));
     let last = owners.max_by_key(|task| task.meta.created_at)?;
     has_task_volumes(state.node(&last.node?)?, service).then_some(last)
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use rand::{Rng, RngExt};
 use shoal_raft_store::{State, VolumeChange};
 use shoal_types::{
-    Id, NodeId, TaskState, Timestamp,
+    Id, NodeId, Timestamp,
     object::{FirstUse, Node, NodeState, Service, Task, TaskSlot, Volume, VolumeClaim},
 };
 
@@ -231,9 +231,7 @@ impl Placement {
 fn last_user<'a>(state: &'a State, task: &Task, name: &str) -> Option<&'a Task> {
     let earlier = state.tasks_of(task.service).filter(|other| {
         other.slot == task.slot
-            && other.node.is_some()
-            && other.status.state >= TaskState::Starting
-            && other.status.state != TaskState::Rejected
+            && split::has_started(other)
             && mounts::names(other).any(|mounted| mounted == name)
     });
     let last = earlier.max_by_key(|other| other.meta.created_at)?;

@@ -18,6 +18,11 @@ pub(crate) fn copy_on(node: &Node, name: &str) -> Option<VolumeCopy> {
     node.description.extensions.volumes.get(name).copied()
 }
 
+/// Returns the copy that the volume's home reports.
+pub(crate) fn home_copy(state: &State, volume: &Volume) -> Option<VolumeCopy> {
+    copy_on(state.node(&volume.body.home?)?, &volume.name)
+}
+
 /// Returns whether the volume may have local data on `home`. A node's reports lag, so an unreported volume counts too.
 pub(crate) fn is_local(home: &Node, volume: &Volume) -> bool {
     copy_on(home, &volume.name).is_none_or(|copy| !copy.has_options)
@@ -47,8 +52,7 @@ pub(crate) fn is_usable(node: &Node) -> bool {
 }
 
 pub(crate) fn has_image(state: &State, name: &str) -> bool {
-    let home = state.volume(name).and_then(|volume| volume.body.home);
-    let copy = home.and_then(|home| copy_on(state.node(&home)?, name));
+    let copy = state.volume(name).and_then(|own| home_copy(state, own));
     copy.is_some_and(|copy| copy.is_image)
 }
 

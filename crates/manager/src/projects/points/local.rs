@@ -10,16 +10,14 @@ use std::{
 use shoal_raft_store::{Change, State};
 use shoal_types::{
     Id, Timestamp,
-    object::{
-        LocalPoint, Point, PointCause, PointSource, PointState, SavedProject, VolumeCopy, kind,
-    },
+    object::{LocalPoint, Point, PointCause, PointSource, PointState, SavedProject, kind},
     spec::{STACK_LABEL, stack_of},
 };
 
 use crate::{
     coverage::unsaved::undecided_paths,
     projects::{activity, deployments::facts, stacks::is_down},
-    volumes::{operations::lost_node, sets},
+    volumes::{nodes::home_copy, operations::lost_node, sets},
 };
 
 /// The number of a stack's newest points from before deployments that are kept.
@@ -33,11 +31,6 @@ const DATA_TARGETS: [&str; 2] = ["/data", "/var/lib"];
 /// Returns whether a restore of `stack` may replace the volume, which another project may own.
 pub(super) fn may_replace(state: &State, stack: &str, volume: &str) -> bool {
     sets::project_of(state, volume).is_none_or(|owner| owner == stack)
-}
-
-fn home_copy<'a>(state: &'a State, volume: &str) -> Option<&'a VolumeCopy> {
-    let home = state.node(&state.volume(volume)?.body.home?)?;
-    home.description.extensions.volumes.get(volume)
 }
 
 /// The volumes of the point that a deployment takes.
@@ -57,7 +50,7 @@ impl Coverage {
         }
 
         for name in sets::of_project(state, stack) {
-            let copy = home_copy(state, &name);
+            let copy = state.volume(&name).and_then(|own| home_copy(state, own));
             if !may_replace(state, stack, &name) {
                 continue;
             }

@@ -7,7 +7,7 @@ use shoal_types::{
 };
 
 use super::replication::{self, replica_nodes};
-use crate::volumes::nodes::{copy_on, node_name};
+use crate::volumes::nodes::{copy_on, home_copy, node_name};
 
 /// Returns whether the home has sent its copy in a move that the record does not know. The home
 /// reveals this even while the node that received the data is down.
@@ -53,10 +53,6 @@ fn has_promoted_replica(state: &State, volume: &Volume) -> bool {
     replica_nodes(volume)
         .filter_map(|node| copy_on(state.node(&node)?, &volume.name))
         .any(|copy| copy.is_image && copy.epoch > volume.body.last_epoch)
-}
-
-fn home_copy(state: &State, volume: &Volume) -> Option<VolumeCopy> {
-    copy_on(state.node(&volume.body.home?)?, &volume.name)
 }
 
 /// Returns the newest copy that the record does not know. Unless the managers were restored, such

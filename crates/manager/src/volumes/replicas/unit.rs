@@ -25,7 +25,7 @@ use crate::{
         lifecycle::{self, Action},
         mounts,
         moves::arrivals::image_fetch,
-        nodes::{copy_on, is_ready, manager_count},
+        nodes::{copy_on, home_copy, is_ready, manager_count},
         placement::anonymous::awaited_on,
         sets::{self, host_paths::writes_host_path, members::ServiceGroup},
         users::users,
@@ -47,9 +47,7 @@ impl Member {
 
     /// Returns whether the home has reported the volume with its current epoch.
     pub(super) fn is_reported(&self, state: &State) -> bool {
-        let home = self.volume.body.home.and_then(|home| state.node(&home));
-        let copy = home.and_then(|home| copy_on(home, &self.volume.name));
-        copy.is_some_and(|copy| copy.epoch == self.record.epoch)
+        home_copy(state, &self.volume).is_some_and(|copy| copy.epoch == self.record.epoch)
     }
 
     pub(super) fn snapshot(&self, sequence: u64) -> SnapshotId {
@@ -367,11 +365,8 @@ fn is_replicated(state: &State, volume: &Volume) -> bool {
         return moves_by_rounds(volume);
     }
 
-    let is_image = || {
-        let home = body.home.and_then(|home| state.node(&home));
-        let copy = home.and_then(|home| copy_on(home, &volume.name));
-        copy.is_some_and(|copy| copy.is_image && copy.epoch == body.epoch)
-    };
+    let is_image =
+        || home_copy(state, volume).is_some_and(|copy| copy.is_image && copy.epoch == body.epoch);
     let should_begin = || policy(state, volume).is_some() && is_image();
     !volume.extensions.awaits_restore && (volume.extensions.replication.is_some() || should_begin())
 }

@@ -1,7 +1,5 @@
 //! Asks the agent of the leader's own node to write or read a cluster backup or a restore point.
 
-use std::time::Duration;
-
 use shoal_raft_store::State;
 use shoal_transport::{
     clock,
@@ -17,14 +15,10 @@ use shoal_types::{
         recovery::{Layout, Part, Request},
     },
 };
-use tokio::time::{Instant, sleep};
 
 use super::content::{self, Content, Files};
-use crate::{Control, error_chain, hub::Hub};
+use crate::{Control, error_chain, hub::Hub, transfer::relay};
 
-/// After an election, the agent must first connect to the new leader.
-const OPEN_TIMEOUT: Duration = Duration::from_secs(15);
-const OPEN_RETRY: Duration = Duration::from_millis(100);
 const NO_RESULT: &str = "the leader's node reported no result";
 const POINT: &str = "point.json";
 
@@ -149,17 +143,12 @@ pub(crate) async fn load_images(
 }
 
 async fn open(hub: &Hub, node: NodeId, request: &Request) -> Result<Stream, String> {
-    let deadline = Instant::now() + OPEN_TIMEOUT;
-    while Instant::now() < deadline {
-        if let Some(mut stream) = hub.open_stream(node, Open::Recovery).await {
-            write_frame(&mut stream, request)
-                .await
-                .map_err(|error| error_chain(&error))?;
-            return Ok(stream);
-        }
-        sleep(OPEN_RETRY).await;
-    }
-    Err("timed out waiting for the leader's node to connect".to_owned())
+    // After an election, the agent must first connect to the new leader.
+    let opened = relay::open(hub, node, &Open::Recovery).await;
+    let mut stream = opened.map_err(|_| "timed out waiting for the leader's node to connect")?;
+    let written = write_frame(&mut stream, request).await;
+    written.map_err(|error| error_chain(&error))?;
+    Ok(stream)
 }
 
 async fn receive(stream: &mut Stream) -> Result<Part, String> {

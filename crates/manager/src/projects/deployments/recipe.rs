@@ -14,6 +14,8 @@ use shoal_types::{
     spec::{RestartCondition, stack_of},
 };
 
+use super::facts;
+
 /// A recipe from a client, with that client's grant.
 #[derive(Debug, Clone)]
 pub struct Sent {
@@ -22,12 +24,7 @@ pub struct Sent {
 }
 
 pub fn of<'a>(state: &'a State, stack: &str) -> Option<&'a Recipe> {
-    let records = state.list_in_stack::<kind::Deployment>(stack);
-    records
-        .max_by_key(|record| record.body.number)?
-        .extensions
-        .recipe
-        .as_deref()
+    facts::newest(state, stack)?.extensions.recipe.as_deref()
 }
 
 /// Returns the recipe after the successful deployment `entry`.

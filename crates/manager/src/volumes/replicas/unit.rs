@@ -305,13 +305,13 @@ pub(crate) fn failover_obstacle_with(
     if !asks_for_auto(volume) {
         return None;
     }
-    let unit = Unit::of(
-        state,
-        ServiceGroup::of_volume(state, &volume.name).as_ref(),
-        volume,
-        &BTreeSet::new(),
-    )?;
+    let unit = unit_of(state, volume)?;
     unit.obstacle(state, tasks).filter(|_| unit.wanted > 0)
+}
+
+fn unit_of(state: &State, volume: &Volume) -> Option<Unit> {
+    let group = ServiceGroup::of_volume(state, &volume.name);
+    Unit::of(state, group.as_ref(), volume, &BTreeSet::new())
 }
 
 fn tasks_on(state: &State, node: NodeId) -> Vec<&Task> {
@@ -320,12 +320,7 @@ fn tasks_on(state: &State, node: NodeId) -> Vec<&Task> {
 
 /// Returns whether an eligible replica is on a node that could run the volume's tasks.
 pub(crate) fn has_successor(state: &State, volume: &Volume) -> bool {
-    let Some(unit) = Unit::of(
-        state,
-        ServiceGroup::of_volume(state, &volume.name).as_ref(),
-        volume,
-        &BTreeSet::new(),
-    ) else {
+    let Some(unit) = unit_of(state, volume) else {
         return false;
     };
 

@@ -187,6 +187,12 @@ struct ClusterImage {
 impl ImagePlan {
     pub(crate) fn new(state: &State) -> Self {
         let (mut all, mut cluster_images) = (Roles::new(), Vec::new());
+        let entry = |reference: &str, id: &str, origin| ClusterImage {
+            reference: reference.to_owned(),
+            id: id.to_owned(),
+            origin,
+            targets: copy_targets(state, id),
+        };
         for image in state.service_images() {
             all.insert(image.to_owned(), ImageRole::Keep);
         }
@@ -194,32 +200,21 @@ impl ImagePlan {
             if add(&mut all, spec)
                 && let Some(id) = spec.cluster_image()
             {
-                cluster_images.push(ClusterImage {
-                    reference: spec.container.image.clone(),
-                    id: id.to_owned(),
-                    origin: spec.extensions.image_origin,
-                    targets: copy_targets(state, id),
-                });
+                cluster_images.push(entry(
+                    &spec.container.image,
+                    id,
+                    spec.extensions.image_origin,
+                ));
             }
         }
         for id in file_images(state) {
             all.insert(project_files::reference(id), ImageRole::Report);
-            cluster_images.push(ClusterImage {
-                reference: project_files::reference(id),
-                id: id.to_owned(),
-                origin: None,
-                targets: copy_targets(state, id),
-            });
+            cluster_images.push(entry(&project_files::reference(id), id, None));
         }
         for (reference, id) in recorded_images(state) {
             all.insert(reference.to_owned(), ImageRole::Report);
             if state.nodes().any(|node| holds(node, id)) {
-                cluster_images.push(ClusterImage {
-                    reference: reference.to_owned(),
-                    id: id.to_owned(),
-                    origin: None,
-                    targets: copy_targets(state, id),
-                });
+                cluster_images.push(entry(reference, id, None));
             }
         }
         for reference in crate::projects::deployments::images(state) {

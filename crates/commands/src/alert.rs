@@ -175,14 +175,9 @@ async fn list(api: &Client, format: &str, quiet: bool) -> Result {
     let mut alerts = api.alerts().await?;
     alerts.sort_by(|a, b| human::natural(&a.name, &b.name));
     let rows: Vec<Row> = alerts.iter().map(row).collect();
-    let format = if quiet && format.is_empty() {
-        "{{.Name}}"
-    } else {
-        format
-    };
     table::print(format, quiet, &COLUMNS, &rows)?;
     for Alert { name, error, .. } in &alerts {
-        if format.is_empty() && !error.is_empty() {
+        if !quiet && format.is_empty() && !error.is_empty() {
             output::line(format!("\nERROR of {name}: {}", printable::one_line(error)))?;
         }
     }

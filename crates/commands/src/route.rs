@@ -58,15 +58,10 @@ pub(crate) async fn run(session: &Session, command: RouteCommand) -> Result {
     });
     let now = Timestamp::now();
     let rows: Vec<Row> = routes.iter().map(|route| row(route, now)).collect();
-    let format: &str = if quiet && format.is_empty() {
-        "{{.URL}}"
-    } else {
-        &format
-    };
-    table::print(format, quiet, &COLUMNS, &rows)?;
+    table::print(&format, quiet, &COLUMNS, &rows)?;
     // The reasons are too long for a column, and many routes share them.
     let reasons: BTreeSet<_> = routes.iter().flat_map(|route| &route.reasons).collect();
-    if format.is_empty() && !reasons.is_empty() {
+    if !quiet && format.is_empty() && !reasons.is_empty() {
         output::line("")?;
         let width = output::columns().map_or(usize::MAX, |most| most.saturating_sub(2));
         for reason in reasons {

@@ -136,12 +136,7 @@ pub(crate) async fn run(session: &Session, command: TokenCommand) -> Result {
             tokens.sort_by(|a, b| human::natural(&a.name, &b.name));
             let now = Timestamp::now();
             let rows: Vec<Row> = tokens.iter().map(|token| row(token, now)).collect();
-            let format: &str = if quiet && format.is_empty() {
-                "{{.ID}}"
-            } else {
-                &format
-            };
-            table::print(format, quiet, &COLUMNS, &rows)
+            table::print(&format, quiet, &COLUMNS, &rows)
         }
         TokenCommand::Rm { names } => {
             if names

@@ -209,12 +209,7 @@ async fn ls(session: &Session, args: &ListArgs) -> Result {
     let mut volumes = list.volumes;
     volumes.sort_by(|a, b| human::natural(&a.name, &b.name));
     let rows: Vec<Row> = volumes.iter().map(row).collect();
-    // Volumes have no ID, so `--quiet` prints their names.
-    let format = if args.quiet && args.format.is_empty() {
-        "{{.Name}}".to_owned()
-    } else {
-        session.list_format(args, "volumesFormat")
-    };
+    let format = session.list_format(args, "volumesFormat");
     table::print(&format, args.quiet, &COLUMNS, &rows)
 }
 

@@ -58,16 +58,12 @@ const BACKUPS: Columns = Columns {
 
 pub(super) async fn list(api: &Client, overview: &BackupOverview, args: &ListArgs) -> Result {
     let format: &str = &args.format;
-    let format = match (format, args.quiet, &args.name) {
-        ("", true, Some(_)) => "{{.ID}}",
-        ("", true, None) => "{{.Name}}",
-        _ => format,
-    };
+    let is_default = format.is_empty() && !args.quiet;
     if let Some(name) = &args.name {
         let backups = api
             .stored_backups(&crate::backup::resolve(overview, name))
             .await?;
-        let has_notes = format.is_empty() && backups.iter().any(|backup| !note(backup).is_empty());
+        let has_notes = is_default && backups.iter().any(|backup| !note(backup).is_empty());
         let with_notes = format!("table {}\t{{{{.Note}}}}", BACKUPS.table);
         let format = if has_notes { &with_notes } else { format };
         let rows: Vec<Row> = backups.iter().map(backup_row).collect();
@@ -81,7 +77,7 @@ pub(super) async fn list(api: &Client, overview: &BackupOverview, args: &ListArg
     };
     let rows: Vec<Row> = shown.iter().map(repository_row).collect();
     table::print(format, args.quiet, &REPOSITORIES, &rows)?;
-    if !format.is_empty() {
+    if !is_default {
         return Ok(());
     }
 

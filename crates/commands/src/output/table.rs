@@ -17,6 +17,7 @@ pub(crate) struct Columns {
     /// The Go type of a row in Docker's client.
     pub(crate) kind: &'static str,
     /// The name and title of each column.
+    /// `--quiet` prints the first column.
     pub(crate) titles: &'static [(&'static str, &'static str)],
     /// The template of the default table, without the `table` prefix.
     pub(crate) table: &'static str,
@@ -124,7 +125,7 @@ pub(crate) fn unescape(format: &str) -> String {
 fn cells(format: &str, quiet: bool, columns: &Columns, rows: &[Row]) -> Result<(String, bool)> {
     let quiet_table = quiet && (format.is_empty() || format == "table");
     let (template, table) = match format {
-        _ if quiet_table => ("{{.ID}}".to_owned(), false),
+        _ if quiet_table => (["{{.", columns.titles[0].0, "}}"].concat(), false),
         "" | "table" => (columns.table.to_owned(), true),
         "json" => ("{{json .}}".to_owned(), false),
         "raw" => (raw(columns, quiet), false),

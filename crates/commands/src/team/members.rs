@@ -104,11 +104,6 @@ pub(super) async fn list(api: &Client, format: &str, quiet: bool) -> Result {
         .iter()
         .map(row)
         .collect();
-    let format = if quiet && format.is_empty() {
-        "{{.Name}}"
-    } else {
-        format
-    };
     table::print(format, quiet, &COLUMNS, &rows)
 }
 

@@ -60,17 +60,12 @@ pub(super) async fn ls(session: &Session, args: &ListArgs) -> Result {
         .await?;
     volumes.sort_by(|a, b| human::natural(&a.name, &b.name));
     let rows: Vec<Row> = volumes.iter().map(row).collect();
-    let format: &str = if args.quiet && args.format.is_empty() {
-        "{{.Name}}"
-    } else {
-        &args.format
-    };
 
     let is_plain = volumes.iter().all(|volume| {
         volume.size.is_none() && volume.replicas.is_empty() && volume.backup_state.is_empty()
     });
     let columns = if is_plain { COLUMNS } else { PROTECTED_COLUMNS };
-    table::print(format, args.quiet, &columns, &rows)
+    table::print(&args.format, args.quiet, &columns, &rows)
 }
 
 fn row(volume: &SwarmVolume) -> Row {

@@ -90,11 +90,6 @@ pub(super) async fn run(session: &Session, command: SnapshotCommand) -> Result {
 async fn ls(session: &Session, volume: &str, format: &str, quiet: bool) -> Result {
     let list = session.api.volume_snapshots(volume).await?;
     let rows: Vec<Row> = list.snapshots.iter().map(row).collect();
-    let format = if quiet && format.is_empty() {
-        "{{.Name}}"
-    } else {
-        format
-    };
     table::print(format, quiet, &COLUMNS, &rows)?;
 
     if list.errors.is_empty() {

@@ -3,13 +3,14 @@
 use std::sync::Once;
 
 use shoal_api_types::client::{Call, Client};
+use shoal_project::run::retry::retry;
 use tokio::runtime::{Builder, Runtime};
 
 use crate::{
     config::Config,
     error::{CliError, Result},
     opts::ListArgs,
-    output,
+    output::{self, Terminal},
     remote::Target,
 };
 
@@ -93,4 +94,9 @@ pub(crate) async fn for_each_name(
         }
     }
     CliError::all(errors)
+}
+
+/// Sends the request that `call` returns, and sends it again after a transient failure.
+pub(crate) async fn retried<T: 'static>(call: impl Fn() -> Call<T>) -> Result<T> {
+    retry(&Terminal, async |_| Ok(call().await?)).await
 }

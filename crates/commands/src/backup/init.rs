@@ -11,7 +11,7 @@ use shoal_api_types::{
     client::Client,
     wire::{BackupOverview, BackupSetup},
 };
-use shoal_project::{run::retry::retry, text::human};
+use shoal_project::text::human;
 use shoal_types::{
     object::{RecoveryFile, Sensitive},
     wire::backup::{Location, Target},
@@ -22,8 +22,9 @@ use crate::{
     error::{CliError, Result},
     input_files,
     opts::Confirmation,
-    output::{self, Columns, Row, Terminal, table},
+    output::{self, Columns, Row, table},
     platform,
+    session::retried,
 };
 
 /// A directory with one of these files may be copied into an image.
@@ -111,10 +112,7 @@ pub(super) async fn init(api: &Client, args: &InitArgs) -> Result {
     }
     let name = path.display();
     let request = setup(&file, args);
-    let enabled = retry(&Terminal, async |_| {
-        Ok(api.enable_backups(&request).await?)
-    })
-    .await;
+    let enabled = retried(|| api.enable_backups(&request)).await;
     let enabled = enabled
         .map_err(|error| error.wrap("", format!("\nKeep {name}, and run the command again.")))?;
     // Working credentials are replaced only by ones that every node has tested.

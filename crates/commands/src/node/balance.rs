@@ -7,7 +7,7 @@ use shoal_api_types::{
     wire::{BalanceMove, BalancePlan, Task, TaskState},
 };
 use shoal_project::{
-    run::{retry::retry, wait::Wait},
+    run::wait::Wait,
     text::{
         human::{self, plural},
         printable,
@@ -18,7 +18,7 @@ use crate::{
     error::{CliError, Result},
     opts::Consent,
     output::{self, Columns, Row, Terminal, table},
-    session::Session,
+    session::{Session, retried},
     volume::arrival::{self, PROOF, START_TIMEOUT, is_running},
 };
 
@@ -152,20 +152,11 @@ async fn apply(session: &Session, plan: &BalancePlan, planned: &BalanceMove) -> 
 
     let mut earlier = Vec::new();
     for service in &planned.services {
-        earlier.push(
-            retry(&Terminal, async |_| {
-                Ok(api
-                    .tasks(&Filters::default().with("service", service))
-                    .await?)
-            })
-            .await?,
-        );
+        let filters = Filters::default().with("service", service);
+        earlier.push(retried(|| api.tasks(&filters)).await?);
     }
 
-    retry(&Terminal, async |_| {
-        Ok(api.move_task(&planned.task, &planned.to).await?)
-    })
-    .await?;
+    retried(|| api.move_task(&planned.task, &planned.to)).await?;
 
     let from = hostname(plan, &planned.from);
     let way_back = format!("\nThe cluster runs it on {from} again if that node is available.");

@@ -5,7 +5,6 @@ use shoal_api_types::wire::{Checks, ChecksRequest, ServiceChecks};
 use shoal_project::{
     model::hazard::Hazard,
     plan::{evidence, hazards::discarded, safety},
-    run::retry::retry,
     text::printable::one_line,
 };
 use shoal_types::behavior::Status;
@@ -14,7 +13,8 @@ use super::Project;
 use crate::{
     error::{CliError, Result, exit_with},
     opts::hazards::hazard_id,
-    output::{self, Terminal},
+    output,
+    session::retried,
 };
 
 #[derive(Debug, Args)]
@@ -27,12 +27,7 @@ pub(super) struct CheckArgs {
 pub(super) async fn run(project: &Project<'_>, args: &CheckArgs) -> Result {
     let (api, name) = (&project.session.api, &project.name);
     project.services().await?;
-    let send = async |request: ChecksRequest| {
-        retry(&Terminal, async |_| {
-            Ok(api.check_stack(name, &request).await?)
-        })
-        .await
-    };
+    let send = async |request: ChecksRequest| retried(|| api.check_stack(name, &request)).await;
 
     let request = ChecksRequest {
         pages: true,

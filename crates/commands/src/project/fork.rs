@@ -12,7 +12,6 @@ use shoal_project::{
         expiry,
         fork::{create, print_notes, print_plan, read, summary},
         ready,
-        retry::retry,
     },
     text::printable,
 };
@@ -21,7 +20,8 @@ use super::Project;
 use crate::{
     error::{CliError, Result},
     opts::Preview,
-    output::{self, Terminal, progress::Board},
+    output::{self, progress::Board},
+    session::retried,
     token,
 };
 
@@ -66,10 +66,7 @@ pub(super) async fn run(project: &Project<'_>, args: &ForkArgs) -> Result {
     output::line(summary(&status))?;
     print_notes(cx, &status)?;
 
-    let services = retry(&Terminal, async |_| {
-        Ok(cx.services(&stack.filters(), false).await?)
-    })
-    .await?;
+    let services = retried(|| cx.services(&stack.filters(), false)).await?;
     let ids: Vec<String> = services.into_iter().map(|service| service.id).collect();
     let timeout = Duration::from_secs(args.timeout.into());
     let problems = ready::until_running(cx, &ids, false, timeout, &mut board).await?;

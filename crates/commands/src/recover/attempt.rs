@@ -6,7 +6,6 @@ use shoal_api_types::{
     client::Client,
     wire::{ErrorCode, RecoveryRequest, json},
 };
-use shoal_project::run::retry::retry;
 use shoal_types::{
     object::{RecoveryFile, Sensitive},
     wire::backup::{Backup, Repository},
@@ -16,7 +15,8 @@ use crate::{
     backup::credentials,
     error::{CliError, Result},
     opts::Confirmation,
-    output::{self, Terminal},
+    output,
+    session::retried,
 };
 
 pub(crate) struct Attempt {
@@ -88,7 +88,7 @@ impl Attempt {
                 check_only: true,
                 ..self.request()
             };
-            match retry(&Terminal, async |_| Ok(api.recover(&request, true).await?)).await {
+            match retried(|| api.recover(&request, true)).await {
                 Err(error) if error.code() == Some(ErrorCode::InvalidArgument) => {
                     self.change_credentials(error)?;
                 }

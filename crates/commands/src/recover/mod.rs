@@ -14,7 +14,7 @@ use shoal_api_types::{
     wire::{Map, RecoveryPlan, RecoveryRequest, Time},
 };
 use shoal_project::{
-    run::{retry::retry, urls},
+    run::urls,
     text::{human, printable::one_line},
 };
 use shoal_types::object::RecoveryFile;
@@ -25,8 +25,8 @@ use crate::{
     input_files,
     node::add::{self, ServerArgs},
     opts::Confirmation,
-    output::{self, Terminal},
-    session::Session,
+    output,
+    session::{Session, retried},
     time::{Clock, TimeError, TypedTime},
 };
 
@@ -122,7 +122,7 @@ async fn recover(api: Client, args: &RecoverArgs, attempt: &Attempt) -> Result {
     output::note("Loading the images, secrets and services");
     let unfinished =
         |error: CliError| error.wrap("", "\nRun the command again to continue the recovery.");
-    let plan = retry(&Terminal, async |_| Ok(api.recover(request, false).await?))
+    let plan = retried(|| api.recover(request, false))
         .await
         .map_err(unfinished)?;
     // Each plan opens every repository, so none is computed only to be shown.

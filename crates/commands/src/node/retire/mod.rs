@@ -9,14 +9,10 @@ mod names;
 use std::{collections::BTreeSet, time::Duration};
 
 use shoal_api_types::{
-    client::{Client, ClientError},
+    client::Client,
     wire::{LocalNodeState, RetirePlan, RetireRequest},
 };
-use shoal_project::{
-    error::is_transient,
-    run::{retry::retry, wait::Wait},
-    text::printable::one_line,
-};
+use shoal_project::{error::is_transient, run::wait::Wait, text::printable::one_line};
 use tokio::time::Instant;
 
 use super::reboot::parse_timeout;
@@ -25,7 +21,7 @@ use crate::{
     opts::Consent,
     output::{self, Terminal},
     service::node_id,
-    session::Session,
+    session::{Session, retried},
 };
 
 const POLL: Duration = Duration::from_millis(300);
@@ -62,12 +58,7 @@ pub(super) async fn run(session: &Session, args: &RetireArgs) -> Result {
     }
 
     let reference = node_id(api, name).await?;
-    let preview = async |_| {
-        api.retire_node(&reference, &RetireRequest::default(), true)
-            .await
-            .map_err(explain)
-    };
-    let mut plan = retry(&Terminal, preview).await?;
+    let mut plan = retried(|| api.retire_node(&reference, &RetireRequest::default(), true)).await?;
     if plan.steps.is_empty() {
         if !args.consent.preview.plan {
             context::hand_over(session, &plan.id, None).await?;
@@ -127,14 +118,6 @@ pub(super) async fn run(session: &Session, args: &RetireArgs) -> Result {
         ))?;
     }
     conclude(name, &result)
-}
-
-/// Tells an unknown node from a daemon that lacks the endpoint.
-fn explain(error: ClientError) -> CliError {
-    match &error {
-        ClientError::Refused { body, .. } if body.object.is_some() => error.into(),
-        _ => error.into(),
-    }
 }
 
 fn list(lines: &[String]) -> String {

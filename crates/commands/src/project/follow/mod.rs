@@ -10,7 +10,7 @@ use clap::{ArgGroup, Args};
 use shoal_api_types::wire::{
     FollowPhase, FollowRequest, FollowStatus, UpdateOutcome, UpdateResult,
 };
-use shoal_project::{model::hazard::Kind, run::retry::retry, text::shell::quote_if_needed};
+use shoal_project::{model::hazard::Kind, text::shell::quote_if_needed};
 use shoal_types::Allow;
 
 use self::setup::Setup;
@@ -20,7 +20,8 @@ use crate::{
     error::{CliError, Result},
     input_files,
     opts::{Consent, hazards::hazard_id},
-    output::{self, Terminal},
+    output,
+    session::retried,
 };
 
 #[derive(Debug, Args)]
@@ -161,11 +162,7 @@ impl FollowArgs {
 }
 
 async fn status(project: &Project<'_>) -> Result<FollowStatus> {
-    let (api, name) = (&project.session.api, &project.name);
-    retry(&Terminal, async |_| {
-        api.follow_status(name).await.map_err(CliError::from)
-    })
-    .await
+    retried(|| project.session.api.follow_status(&project.name)).await
 }
 
 pub(super) async fn run(project: &Project<'_>, args: &FollowArgs) -> Result {

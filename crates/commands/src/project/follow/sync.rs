@@ -4,14 +4,15 @@ use std::io::{self, IsTerminal};
 
 use clap::{ArgGroup, Args, builder::NonEmptyStringValueParser};
 use shoal_api_types::wire::{FollowPhase, FollowStatus, SyncRequest, UpdateOutcome, UpdateResult};
-use shoal_project::{ops::follow, run::retry::retry, text::printable};
+use shoal_project::{ops::follow, text::printable};
 
 use super::{flags, needs, show, status};
 use crate::{
     error::{CliError, Result},
     opts::hazards::hazard_id,
-    output::{self, Terminal},
+    output,
     project::Project,
+    session::retried,
 };
 
 #[derive(Debug, Args)]
@@ -54,10 +55,7 @@ pub(crate) async fn run(project: &Project<'_>, args: &SyncArgs) -> Result {
         );
         request.resume = output::confirm(&question)?;
     }
-    let mut now = retry(&Terminal, async |_| {
-        Ok(api.sync_project(name, &request).await?)
-    })
-    .await?;
+    let mut now = retried(|| api.sync_project(name, &request)).await?;
 
     if has_decided {
         // The decision is about the revision that was known before this check.

@@ -14,8 +14,8 @@ use tokio::time::timeout;
 use crate::{
     error::{CliError, Result},
     output::{self, Terminal},
+    project::hints::stack_here,
     session::Session,
-    stack::compose::{Outline, Sources},
     token,
 };
 
@@ -90,8 +90,7 @@ fn describe(manager: &ApiListener) -> String {
 
 async fn enable(api: &Client, mut args: EnableArgs) -> Result {
     if !args.no_token && args.limits.stack.is_empty() {
-        let name = default_stack();
-        args.limits.stack.push(name.map_err(|_| {
+        args.limits.stack.push(stack_here().ok_or_else(|| {
             CliError::message("the token needs a stack: run this in the project's directory, or pass --stack NAME")
         })?);
     }
@@ -151,15 +150,6 @@ async fn enable(api: &Client, mut args: EnableArgs) -> Result {
     created.map_or(Ok(()), |(.., text)| {
         output::line(format!("SHOAL_TOKEN={text}"))
     })
-}
-
-/// Returns the stack that `shoal deploy` would deploy from the working directory.
-fn default_stack() -> Result<String> {
-    let outline = Outline::read(&Sources::default())?;
-    match outline.implied(None)? {
-        Some(environment) => Ok(outline.stack(environment, None)?),
-        None => Ok(outline.name().map(str::to_owned)?),
-    }
 }
 
 /// Stores the port, and waits until every manager that is up has acted on it.

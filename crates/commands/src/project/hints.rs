@@ -10,7 +10,8 @@ use crate::{
     stack::compose::{Outline, Sources},
 };
 
-fn stack_here() -> Option<String> {
+/// Returns the stack that `shoal deploy` would deploy from the working directory.
+pub(crate) fn stack_here() -> Option<String> {
     let outline = Outline::read(&Sources::default()).ok()?;
     match outline.implied(None).ok()? {
         Some(environment) => outline.stack(environment, None).ok(),

@@ -9,7 +9,7 @@ use shoal_api_types::{
 };
 use shoal_project::model::spec::idle_reason;
 
-use super::{Project, ps::container_id};
+use super::{Project, forward::replica, ps::container_id};
 use crate::{
     container,
     error::{CliError, Result, usage},
@@ -71,13 +71,10 @@ pub(super) async fn run(project: &Project<'_>, args: &ExecArgs) -> Result {
     let (services, tasks, nodes) = (services?, tasks?, nodes?);
 
     // `ps` calls the second replica `web.2`.
-    let replica = args
-        .service
-        .rsplit_once('.')
-        .filter(|_| project.find(&services, &args.service).is_err());
-    let (name, index) = match replica.map(|(name, slot)| (name, slot.parse::<u64>())) {
-        Some((name, Ok(slot))) if args.index.is_none() => (name, Some(slot)),
-        _ => (args.service.as_str(), args.index),
+    let (name, index) = if project.find(&services, &args.service).is_ok() {
+        (args.service.as_str(), args.index)
+    } else {
+        replica(&args.service, args.index)
     };
     let task = choose(project.find(&services, name)?, name, &tasks, &nodes, index)?;
 

@@ -158,7 +158,7 @@ pub(super) async fn run(project: &Project<'_>, args: &ForwardArgs) -> Result {
 }
 
 /// Splits a name such as `web.2`, unless `--index` has selected a replica.
-fn replica(text: &str, index: Option<u64>) -> (&str, Option<u64>) {
+pub(super) fn replica(text: &str, index: Option<u64>) -> (&str, Option<u64>) {
     let parts = text.rsplit_once('.');
     match parts.map(|(name, slot)| (name, slot.parse::<u64>())) {
         Some((name, Ok(slot))) if index.is_none() => (name, Some(slot)),

@@ -10,7 +10,7 @@ use super::{
 };
 use crate::{
     error::{CliError, Result, exit_with},
-    output, platform,
+    output,
 };
 
 /// Attaches to a container, starts it, and relays its streams until they close. Returns its pending exit, or `None` if the user
@@ -91,14 +91,5 @@ pub(super) async fn resize(call: Call<()>, [rows, columns]: [u16; 2]) {
 
 /// Keeps a container's terminal at the size of the local one. `call` returns the resize call.
 pub(crate) async fn follow_window(call: impl Fn() -> Call<()>) -> Infallible {
-    let mut changes = platform::window_changes();
-    loop {
-        if let Some(size) = terminal::window() {
-            resize(call(), size).await;
-        }
-        match &mut changes {
-            Some(changes) => changes.recv().await,
-            None => std::future::pending().await,
-        };
-    }
+    terminal::watch_window(async |size| resize(call(), size).await).await
 }

@@ -1,6 +1,9 @@
 //! The terminal that this process runs in.
 
-use std::io::{self, IsTerminal};
+use std::{
+    convert::Infallible,
+    io::{self, IsTerminal},
+};
 
 use crate::{
     error::{CliError, Result},
@@ -38,4 +41,18 @@ pub(super) fn check(input: bool, terminal: bool) -> Result {
 /// The height and width of the output terminal, if there is one.
 pub(crate) fn window() -> Option<[u16; 2]> {
     platform::window_size(io::stdout()).filter(|size| *size != [0, 0])
+}
+
+/// Calls `resize` with the size of the output terminal, now and after each change.
+pub(crate) async fn watch_window(resize: impl AsyncFn([u16; 2])) -> Infallible {
+    let mut changes = platform::window_changes();
+    loop {
+        if let Some(size) = window() {
+            resize(size).await;
+        }
+        match &mut changes {
+            Some(changes) => changes.recv().await,
+            None => std::future::pending().await,
+        };
+    }
 }

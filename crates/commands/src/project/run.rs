@@ -267,10 +267,13 @@ async fn attend(connection: Hijacked, tty: bool, has_input: bool) -> Result {
             Err(error) = send_input(&stream, has_input) => Err(error),
         }
     };
+    let resize = async |size| {
+        let _ = channel.send_message(&Message::Resize(size)).await;
+    };
     tokio::select! {
         result = relay => result,
         error = forward_signals(&channel, signals) => Err(error),
-        never = follow_window(&channel), if tty => match never {},
+        never = terminal::watch_window(resize), if tty => match never {},
     }
 }
 
@@ -316,19 +319,6 @@ async fn forward_signals(channel: &Channel, mut signals: Signals) -> CliError {
                 .send_message(&Message::Signal(signal.as_str().to_owned()))
                 .await;
         }
-    }
-}
-
-async fn follow_window(channel: &Channel) -> std::convert::Infallible {
-    let mut changes = platform::window_changes();
-    loop {
-        if let Some(size) = terminal::window() {
-            let _ = channel.send_message(&Message::Resize(size)).await;
-        }
-        match &mut changes {
-            Some(changes) => changes.recv().await,
-            None => std::future::pending().await,
-        };
     }
 }
 

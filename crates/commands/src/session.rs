@@ -50,6 +50,12 @@ impl Session {
         }
     }
 
+    /// Prints the plan of a change to `stack`, under a title that names the cluster.
+    pub(crate) fn show_plan(&self, stack: &str, lines: &[String]) -> Result {
+        let (endpoint, lines) = (self.api.endpoint(), lines.join("\n  "));
+        output::line(format!("Plan for {stack} on {endpoint}:\n  {lines}\n"))
+    }
+
     /// Returns the format of a list: `--format`, or else the value of `key` in the configuration file.
     pub(crate) fn list_format(&self, args: &ListArgs, key: &str) -> String {
         self.config.format(&args.format, args.quiet, key)

@@ -6,7 +6,6 @@ use shoal_project::ops::remove::{self, Removal};
 use super::Project;
 use crate::{
     error::{CliError, Result},
-    output,
     stack::{self, RemovalConsent},
 };
 
@@ -40,11 +39,7 @@ pub(super) async fn run(project: &Project<'_>, args: &RemoveArgs) -> Result {
     }
 
     if !lines.is_empty() {
-        output::line(format!(
-            "Plan for {name} on {}:\n  {}\n",
-            session.api.endpoint(),
-            lines.join("\n  ")
-        ))?;
+        session.show_plan(name, &lines)?;
     }
 
     if deletes_data {

@@ -43,11 +43,7 @@ pub(super) async fn run(project: &Project<'_>, args: &RenameArgs) -> Result {
         .await?
         .ok_or_else(|| project.not_deployed())?;
 
-    output::line(format!(
-        "Plan for {old} on {}:\n  {}\n",
-        cx.endpoint(),
-        planned.lines.join("\n  ")
-    ))?;
+    project.session.show_plan(old, &planned.lines)?;
     hazards::show(&planned.hazards)?;
     let Some(consent) = hazards::confirm(
         args.consent,

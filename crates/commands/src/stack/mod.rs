@@ -307,11 +307,7 @@ async fn rm_with_data(session: &Session, args: &RemoveArgs) -> Result {
         preview
             .lines
             .push("remove its services, variables, logs and images".to_owned());
-        output::line(format!(
-            "Plan for {stack} on {}:\n  {}\n",
-            session.api.endpoint(),
-            preview.lines.join("\n  ")
-        ))?;
+        session.show_plan(stack, &preview.lines)?;
         accepted.extend(args.consent.ask(stack, &preview.hazards)?);
     }
 

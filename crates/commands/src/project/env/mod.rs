@@ -131,12 +131,7 @@ pub(super) async fn run(project: &Project<'_>, args: &EnvArgs) -> Result {
         return Ok(());
     };
 
-    let lines = proposal.summary().lines().join("\n  ");
-    output::line(format!(
-        "Plan for {} on {}:\n  {lines}\n",
-        stack.0,
-        cx.endpoint()
-    ))?;
+    session.show_plan(stack.0, &proposal.summary().lines())?;
     proposal.remarks.iter().for_each(output::note);
     hazards::settle(flags.confirmation, &mut consent, &proposal.hazards)?;
     proposal.apply(cx, &consent).await

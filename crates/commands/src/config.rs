@@ -273,6 +273,11 @@ fn parse(text: &[u8]) -> Result<Value, ReadError> {
     Ok(file)
 }
 
+/// Returns an environment variable, unless it is empty.
+pub(crate) fn variable(name: &str) -> Option<String> {
+    std::env::var(name).ok().filter(|value| !value.is_empty())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -7,7 +7,7 @@ use shoal_project::run::retry::retry;
 use tokio::runtime::{Builder, Runtime};
 
 use crate::{
-    config::Config,
+    config::{Config, variable},
     error::{CliError, Result},
     opts::ListArgs,
     output::{self, Terminal},
@@ -28,10 +28,7 @@ impl Session {
         let mut api = Client::new(endpoint)
             .with_headers(config.headers())
             .on_warning(warn_of_stale_response);
-        if let Some(stack) = std::env::var("SHOAL_STACK")
-            .ok()
-            .filter(|name| !name.is_empty())
-        {
+        if let Some(stack) = variable("SHOAL_STACK") {
             api = api.with_stack(&stack);
         }
         Ok(Self {

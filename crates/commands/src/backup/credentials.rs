@@ -2,9 +2,7 @@
 
 use shoal_types::wire::backup::{Location, Target};
 
-pub(super) fn variable(name: &str) -> Option<String> {
-    std::env::var(name).ok().filter(|value| !value.is_empty())
-}
+use crate::config::variable;
 
 /// Applies the variables that are set. Returns their names, if this kind of target has any.
 pub(crate) fn from_environment(target: &mut Target) -> Option<String> {

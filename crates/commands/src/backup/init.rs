@@ -236,7 +236,7 @@ fn add_credentials(target: &mut Target, args: &InitArgs) -> Result {
 
     crate::backup::credentials::from_environment(target);
     match location {
-        Location::S3 if crate::backup::credentials::variable("AWS_SESSION_TOKEN").is_some() => {
+        Location::S3 if crate::config::variable("AWS_SESSION_TOKEN").is_some() => {
             return fail(
                 "AWS_SESSION_TOKEN is set, but backups need an access key that does not expire",
             );

@@ -23,7 +23,7 @@ use super::{
     store::{DEFAULT, Store},
 };
 use crate::{
-    config::Config,
+    config::{Config, variable},
     error::{CliError, Result},
     output,
 };
@@ -170,10 +170,6 @@ impl Selection {
         }
         Ok(addresses)
     }
-}
-
-fn variable(name: &str) -> Option<String> {
-    std::env::var(name).ok().filter(|value| !value.is_empty())
 }
 
 /// Returns the socket of the user's rootless daemon, or else that of the system's daemon. A stopped

@@ -98,7 +98,7 @@ pub(super) async fn login(session: &Session, args: LoginArgs) -> Result {
         "DOCKER_HOST",
         "DOCKER_CONTEXT",
     ] {
-        if std::env::var(variable).is_ok_and(|value| !value.is_empty() && value != name) {
+        if crate::config::variable(variable).is_some_and(|value| value != name) {
             output::note(format!(
                 "WARNING: {variable} overrides this login: unset it"
             ));

@@ -186,11 +186,8 @@ pub(crate) async fn doctor(session: &Session, format: &str) -> Result {
     for finding in findings {
         output::line(finding)?;
     }
-    let plural = if findings.len() == 1 { "" } else { "s" };
-    Err(CliError::message(format!(
-        "{} difference{plural} found",
-        findings.len()
-    )))
+    let differences = human::plural(findings.len() as u64, "difference");
+    Err(CliError::message(format!("{differences} found")))
 }
 
 #[cfg(test)]

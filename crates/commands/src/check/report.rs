@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use serde::Serialize;
-use shoal_project::text::printable::one_line;
+use shoal_project::text::{human::plural, printable::one_line};
 
 use super::plan::{
     Answers, Layout,
@@ -192,11 +192,8 @@ impl Report {
             }
         }
 
-        let passed = self.count(Status::Passed);
-        text += &format!(
-            "{passed} check{} passed",
-            if passed == 1 { "" } else { "s" }
-        );
+        let passed = plural(self.count(Status::Passed) as u64, "check");
+        text += &format!("{passed} passed");
         for (status, word) in [(Status::Failed, "failed"), (Status::Skipped, "skipped")] {
             if self.count(status) > 0 {
                 text += &format!(", {} {word}", self.count(status));

@@ -1,6 +1,7 @@
 //! Formats numbers, sizes and durations.
 
 use shoal_api_types::wire;
+pub(super) use shoal_project::text::human::plural;
 
 #[expect(clippy::cast_precision_loss, reason = "the result is only displayed")]
 pub(super) fn float(value: u64) -> f64 {
@@ -40,11 +41,6 @@ pub(super) fn bytes(mut value: f64) -> String {
 
 pub(super) fn size(value: u64) -> String {
     bytes(float(value))
-}
-
-/// Formats a count and its noun: `1 task`, `2 tasks`.
-pub(super) fn count(count: u64, noun: &str) -> String {
-    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }
 
 pub(super) fn duration(seconds: u64) -> String {

@@ -32,7 +32,7 @@ pub(super) fn list(context: &Context) -> Markup {
         "{} of {} ready, {}",
         counts.ready_nodes,
         counts.nodes,
-        format::count(counts.managers, "manager")
+        format::plural(counts.managers, "manager")
     );
     let text = "Access that is limited to some projects does not include the nodes.";
     let empty = widgets::empty(Icon::NODE, "No nodes", text, "");

@@ -18,9 +18,9 @@ pub(super) fn view(context: &Context) -> Markup {
     let counts = &overview.counts;
     let summary = format!(
         "{}, {} and {}",
-        format::count(counts.stacks, "project"),
-        format::count(counts.services, "service"),
-        format::count(counts.routes, "route")
+        format::plural(counts.stacks, "project"),
+        format::plural(counts.services, "service"),
+        format::plural(counts.routes, "route")
     );
 
     // The first names of a long list of healthy projects would say nothing.
@@ -67,7 +67,7 @@ fn backups(context: &Context) -> Markup {
         return html! {};
     };
     let (volumes, is_current) = (
-        format::count(backups.volumes, "volume"),
+        format::plural(backups.volumes, "volume"),
         backups.current == backups.volumes,
     );
 

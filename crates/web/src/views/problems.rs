@@ -38,7 +38,7 @@ pub(super) fn summary(context: &Context) -> Markup {
         @if !shown.is_empty() {
             section #problems.card aria-label="Problems" {
                 header {
-                    h2 { (format::count(total, "problem")) }
+                    h2 { (format::plural(total, "problem")) }
                     @if shown.len() < problems.len() { a.link href=(View::Problems.list()) { "View all problems" } }
                 }
                 (rows(context, shown))

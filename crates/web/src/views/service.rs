@@ -100,7 +100,7 @@ fn rollout(context: &Context, service: &ServiceRow) -> Markup {
             div {
                 h2 { (title) }
                 p.muted {
-                    (updated) " of " (format::count(service.desired_tasks, "task")) " up to date"
+                    (updated) " of " (format::plural(service.desired_tasks, "task")) " up to date"
                     @if condition == Condition::Warning { ": " (update.message) }
                 }
                 (widgets::meter(condition, updated, service.desired_tasks))

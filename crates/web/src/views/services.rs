@@ -27,7 +27,7 @@ pub(super) fn view(context: &Context) -> Markup {
     let summary = format!(
         "{} of {} running",
         counts.running_tasks,
-        format::count(counts.desired_tasks, "task")
+        format::plural(counts.desired_tasks, "task")
     );
     let rows = table(context, &context.overview.services, true);
     table::list(context, Heading::new("Services", &summary), rows, empty())

@@ -42,7 +42,7 @@ pub(super) fn table(context: &Context, stacks: &[StackRow], is_paged: bool) -> M
             },
             html! {
                 (widgets::state(stack.condition, status(stack)))
-                @if stack.problems > 0 { span.tag { (format::count(stack.problems, "problem")) } }
+                @if stack.problems > 0 { span.tag { (format::plural(stack.problems, "problem")) } }
             },
             html! {
                 @if let [first, others @ ..] = &stack.urls[..] {
@@ -119,9 +119,9 @@ pub(super) fn view(context: &Context, stack: &StackRow) -> Markup {
 pub(super) fn header(context: &Context, stack: &StackRow) -> Markup {
     let summary = format!(
         "{}, {} of {} running",
-        format::count(stack.services, "service"),
+        format::plural(stack.services, "service"),
         stack.running_tasks,
-        format::count(stack.desired_tasks, "task"),
+        format::plural(stack.desired_tasks, "task"),
     );
     let heading = Heading {
         parents: vec![("Projects", View::Stacks.list())],

@@ -60,7 +60,7 @@ pub(super) fn card(context: &Context) -> Markup {
         @if !ended.is_empty() {
             details #ended {
                 summary {
-                    (format::count(ended.len() as u64, "ended task"))
+                    (format::plural(ended.len() as u64, "ended task"))
                     @if failed > 0 { span.toned.bad { (failed) " failed" } }
                 }
                 (table::table(None, &columns, ended.into_iter().map(row).collect()))

@@ -344,7 +344,7 @@ fn subnet_of<'a>(
     )))
 }
 
-fn parse_cidr(text: &str) -> Result<IpNet> {
+pub(crate) fn parse_cidr(text: &str) -> Result<IpNet> {
     let invalid = || CliError::message(format!("invalid CIDR address: {text}"));
     let (address, bits) = text.split_once('/').ok_or_else(invalid)?;
     let address: IpAddr = address.parse().map_err(|_| invalid())?;

@@ -6,7 +6,6 @@ mod encryption;
 mod lock;
 
 use clap::{Args, Subcommand};
-use ipnet::IpNet;
 use shoal_api_types::{
     client::{Client, Editable},
     wire::{ADDRESS_LOST, InitRequest, JoinRequest, NO_JOIN_TOKEN, Swarm, SwarmSpec},
@@ -151,11 +150,8 @@ pub(crate) struct JoinTokenArgs {
 
 /// Parses `ADDRESS/BITS` and clears the host bits.
 fn cidr(text: &str) -> Result<String, BadValue> {
-    let invalid = || BadValue::new(format!("invalid string being converted to CIDR: {text}"));
-    let (address, bits) = text.trim().split_once('/').ok_or_else(invalid)?;
-    let bits: u8 = bits.parse().map_err(|_| invalid())?;
-    let address = address.parse().map_err(|_| invalid())?;
-    let net = IpNet::new(address, bits).map_err(|_| invalid())?;
+    let invalid = |_| BadValue::new(format!("invalid string being converted to CIDR: {text}"));
+    let net = crate::network::parse_cidr(text.trim()).map_err(invalid)?;
     Ok(net.trunc().to_string())
 }
 

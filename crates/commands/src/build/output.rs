@@ -135,15 +135,8 @@ impl Read for BlockingReader {
 
 /// Like `io::copy`, with a larger buffer.
 fn copy(archive: &mut impl Read, to: &mut impl Write) -> io::Result<()> {
-    let mut buffer = vec![0; 128 << 10];
-    loop {
-        match archive.read(&mut buffer) {
-            Ok(0) => return to.flush(),
-            Ok(count) => to.write_all(&buffer[..count])?,
-            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-            Err(error) => return Err(error),
-        }
-    }
+    io::copy(&mut io::BufReader::with_capacity(128 << 10, archive), to)?;
+    to.flush()
 }
 
 fn with_path(path: &Path, error: &io::Error) -> io::Error {

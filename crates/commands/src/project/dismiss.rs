@@ -1,9 +1,6 @@
 //! `shoal project history --dismiss`: forgets an unfinished deployment.
 
-use shoal_api_types::{
-    client::DataKind,
-    wire::{Checks, ChecksRequest},
-};
+use shoal_api_types::{client::DataKind, wire::ChecksRequest};
 use shoal_project::{
     plan::evidence,
     run::{
@@ -40,11 +37,8 @@ pub(super) async fn run(project: &Project<'_>) -> Result {
         return output::line(format!("{name} has no unfinished deployment"));
     };
 
-    // Until a deployment succeeds, nothing else would report this. An older manager has no checks.
-    let checks = match api.check_stack(name, &ChecksRequest::default()).await {
-        Err(error) if error.is_not_found() => Checks::default(),
-        checks => checks?,
-    };
+    // Until a deployment succeeds, nothing else would report this.
+    let checks = api.check_stack(name, &ChecksRequest::default()).await?;
     if let Some(loss) = checks
         .losses
         .iter()

@@ -8,9 +8,7 @@ mod tests;
 
 use std::{
     io,
-    pin::Pin,
     sync::{Arc, OnceLock},
-    task::{Context, Poll, ready},
     time::Duration,
 };
 
@@ -19,12 +17,8 @@ use http::{Method, Request, Uri};
 use hyper::client::conn::http2::{Builder, SendRequest};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use parking_lot::Mutex;
-use tokio::{
-    io::{AsyncRead, AsyncWrite, ReadBuf},
-    sync::Semaphore,
-    time::Instant,
-};
-use tokio_util::task::AbortOnDropHandle;
+use tokio::{sync::Semaphore, time::Instant};
+use tokio_util::{io::InspectReader, task::AbortOnDropHandle};
 
 use super::{
     call::{Body, HOST, Response, full},
@@ -204,10 +198,13 @@ impl Shared {
     /// Does not wait for the daemon's settings, which would cost a round trip.
     async fn open(endpoint: &Endpoint) -> io::Result<Arc<Self>> {
         let first_byte = Arc::new(OnceLock::new());
-        let stream = Observed {
-            connection: endpoint.connect_watched().await?,
-            first_byte: first_byte.clone(),
+        let recorded = first_byte.clone();
+        let record = move |received: &[u8]| {
+            if let Some(byte) = received.first() {
+                recorded.get_or_init(|| *byte);
+            }
         };
+        let stream = InspectReader::new(endpoint.connect_watched().await?, record);
 
         let (sender, connection) = Builder::new(TokioExecutor::new())
             .initial_stream_window_size(STREAM_WINDOW)
@@ -253,43 +250,4 @@ fn head_size(request: &Request<Bytes>) -> usize {
 fn absolute(uri: &Uri) -> Uri {
     let absolute = format!("http://{HOST}{uri}").parse();
     absolute.expect("a valid path stays valid after a host")
-}
-
-/// A connection that records the first byte that it receives.
-struct Observed {
-    connection: Connection,
-    first_byte: Arc<OnceLock<u8>>,
-}
-
-impl AsyncRead for Observed {
-    fn poll_read(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        buf: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
-        let start = buf.filled().len();
-        ready!(Pin::new(&mut self.connection).poll_read(cx, buf))?;
-        if let Some(byte) = buf.filled().get(start) {
-            self.first_byte.get_or_init(|| *byte);
-        }
-        Poll::Ready(Ok(()))
-    }
-}
-
-impl AsyncWrite for Observed {
-    fn poll_write(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        buf: &[u8],
-    ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.connection).poll_write(cx, buf)
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.connection).poll_flush(cx)
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.connection).poll_shutdown(cx)
-    }
 }

@@ -7,7 +7,7 @@ use std::{
 
 use bytes::{Bytes, BytesMut};
 use futures_util::{Stream, StreamExt};
-use http_body::Body;
+use http_body_util::BodyDataStream;
 use hyper::body::Incoming;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -26,11 +26,11 @@ const MAX_MESSAGE: usize = 16 << 20;
 
 /// The chunks of a response body.
 #[derive(Debug)]
-pub struct ByteStream(Incoming);
+pub struct ByteStream(BodyDataStream<Incoming>);
 
 impl ByteStream {
     pub(super) fn new(response: Response) -> Self {
-        Self(response.into_body())
+        Self(BodyDataStream::new(response.into_body()))
     }
 }
 
@@ -38,12 +38,7 @@ impl Stream for ByteStream {
     type Item = Result<Bytes>;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        while let Some(frame) = ready!(Pin::new(&mut self.0).poll_frame(cx)) {
-            if let Ok(data) = frame.map_err(ClientError::Lost)?.into_data() {
-                return Poll::Ready(Some(Ok(data)));
-            }
-        }
-        Poll::Ready(None)
+        self.0.poll_next_unpin(cx).map_err(ClientError::Lost)
     }
 }
 

@@ -103,23 +103,13 @@ pub(super) fn apply(spec: &mut ServiceSpec) -> Result<()> {
     spec.extensions.compose = compose.unwrap_or(false);
     if spec.extensions.compose {
         choice(&spec.labels, RESTART, &[("auto", ())])?;
-        choice(
-            &spec.labels,
+        for label in [
             behavior::LABEL,
-            &[("true", ()), ("false", ())],
-        )?;
-        choice(
-            &spec.labels,
             ServiceSpec::UPDATES_LABEL,
-            &[("true", ()), ("false", ())],
-        )?;
-        choice(
-            &spec.labels,
             ServiceSpec::REBALANCE_LABEL,
-            &[("true", ()), ("false", ())],
-        )?;
-    }
-    if spec.extensions.compose {
+        ] {
+            choice(&spec.labels, label, &[("true", ()), ("false", ())])?;
+        }
         apply_group(spec)?;
     }
     let single_writer = choice(&spec.labels, WRITERS, &[("one", true), ("many", false)])?;

@@ -1,24 +1,10 @@
 //! A project's `x-auto-rollback`, which is a boolean or a mapping of options.
 
-use shoal_api_types::{convert::AutoRollback, wire::Map};
+use shoal_api_types::convert::AutoRollback;
 
-use super::{
-    fault::Faults,
-    field::Field,
-    node::{Data, Node},
-    values::driver_options,
-};
+use super::{fault::Faults, node::Node, values::Feature};
 
-#[derive(Debug, Clone, Default, PartialEq)]
-pub enum RollbackRule {
-    #[default]
-    Unset,
-    /// Overrides an earlier file.
-    Off,
-    On(Map),
-}
-
-impl RollbackRule {
+impl Feature {
     /// Returns the value of the service label.
     pub fn label(&self) -> Option<String> {
         let Self::On(options) = self else { return None };
@@ -34,37 +20,11 @@ impl RollbackRule {
     }
 }
 
-impl Field for RollbackRule {
-    fn read(node: &Node) -> Result<Self, Faults> {
-        if !matches!(node.data, Data::Map(_)) {
-            let is_on = bool::read(node).map_err(|_| {
-                node.fault("must be true, false or a mapping such as {error_rate: 5%}")
-            })?;
-            return Ok(if is_on {
-                Self::On(Map::new())
-            } else {
-                Self::Off
-            });
-        }
-
-        let rule = Self::On(driver_options(node)?);
-        let parsed = rule.label().unwrap_or_default().parse::<AutoRollback>();
+pub(super) fn rollback_rule(node: &Node) -> Result<Feature, Faults> {
+    let rule = Feature::parse(node, "{error_rate: 5%}")?;
+    if let Some(label) = rule.label() {
+        let parsed = label.parse::<AutoRollback>();
         parsed.map_err(|error| node.fault(format!("is not valid: {error}")))?;
-        Ok(rule)
     }
-
-    fn merge(&mut self, over: Self) {
-        match (self, over) {
-            (_, Self::Unset) => {}
-            (Self::On(options), Self::On(more)) => options.extend(more),
-            (rule, over) => *rule = over,
-        }
-    }
-
-    fn write(&self) -> Node {
-        match self {
-            Self::On(options) if !options.is_empty() => options.write(),
-            short => matches!(short, Self::On(_)).write(),
-        }
-    }
+    Ok(rule)
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use shoal_api_types::wire::Map;
 
 use super::{
-    auto_rollback::RollbackRule,
+    auto_rollback::rollback_rule,
     fault::Faults,
     field::{Count, Field, Ignored, list_of, sections},
     node::Node,
@@ -14,10 +14,10 @@ use super::{
     restore_points::PointScope,
     service_parts::{Attachments, FileUse, Keyed, Mount, Port, Ulimit},
     startup::{Dependencies, Hook},
-    updates::Updates,
+    updates::update_policy,
     values::{
-        External, ListFile, Variables, Words, driver_options, health_test, hosts, list_files,
-        pairs, size, string_or_list, string_or_number, strings_or_numbers,
+        External, Feature, ListFile, Variables, Words, driver_options, health_test, hosts,
+        list_files, pairs, size, string_or_list, string_or_number, strings_or_numbers,
     },
 };
 use crate::syntax::{Bytes, GoDuration};
@@ -32,10 +32,10 @@ sections! {
         secrets: BTreeMap<String, FileObject> = "secrets";
         configs: BTreeMap<String, FileObject> = "configs";
         include: Vec<Include> = "include" with includes;
-        auto_rollback: RollbackRule = "x-auto-rollback";
+        auto_rollback: Feature = "x-auto-rollback" with rollback_rule;
         rehearse: RehearsalRule = "x-rehearse";
         restore_points: PointScope = "x-restore-points";
-        updates: Updates = "x-updates";
+        updates: Feature = "x-updates" with update_policy;
         error_pages: Map = "x-error-pages" with driver_options;
         mounts: Map = "x-shoal-mounts" with driver_options;
     }

@@ -3,12 +3,7 @@
 use shoal_api_types::wire::Map;
 use shoal_types::spec::Protect;
 
-use super::{
-    fault::Faults,
-    field::Field,
-    node::{Data, Node},
-    values::driver_options,
-};
+use super::{fault::Faults, field::Field, node::Node, values::Feature};
 
 /// The options, or `None` if the volume requests no protection.
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -30,13 +25,7 @@ impl Protection {
 
 impl Field for Protection {
     fn read(node: &Node) -> Result<Self, Faults> {
-        if !matches!(node.data, Data::Map(_)) {
-            let is_on = bool::read(node)
-                .map_err(|_| node.fault("must be true, false or a mapping such as {copies: 3}"))?;
-            return Ok(Self(is_on.then(Map::new)));
-        }
-
-        let protection = Self(Some(driver_options(node)?));
+        let protection = Self(Feature::parse(node, "{copies: 3}")?.options().cloned());
         Protect::from_labels(&protection.labels())
             .map_err(|error| node.fault(format!("is not valid: {error}")))?;
         Ok(protection)

@@ -139,6 +139,58 @@ pub(super) fn driver_options(node: &Node) -> Result<Map, Faults> {
     Ok(all)
 }
 
+/// A feature that is set with a boolean or a mapping of options.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub enum Feature {
+    #[default]
+    Unset,
+    /// Overrides an earlier file.
+    Off,
+    On(Map),
+}
+
+impl Feature {
+    /// `example` is a valid mapping, for the error message.
+    pub(super) fn parse(node: &Node, example: &str) -> Result<Self, Faults> {
+        match (&node.data, bool::read(node)) {
+            (Data::Map(_), _) => driver_options(node).map(Self::On),
+            (_, Ok(true)) => Ok(Self::On(Map::new())),
+            (_, Ok(false)) => Ok(Self::Off),
+            _ => Err(node.fault(format!(
+                "must be true, false or a mapping such as {example}"
+            ))),
+        }
+    }
+
+    pub fn options(&self) -> Option<&Map> {
+        match self {
+            Self::On(options) => Some(options),
+            Self::Unset | Self::Off => None,
+        }
+    }
+}
+
+impl Field for Feature {
+    fn read(node: &Node) -> Result<Self, Faults> {
+        Self::parse(node, "{option: value}")
+    }
+
+    fn merge(&mut self, over: Self) {
+        match (self, over) {
+            (_, Self::Unset) => {}
+            (Self::On(options), Self::On(more)) => options.extend(more),
+            (feature, over) => *feature = over,
+        }
+    }
+
+    fn write(&self) -> Node {
+        match self {
+            Self::On(options) if !options.is_empty() => options.write(),
+            short => short.options().is_some().write(),
+        }
+    }
+}
+
 /// One env file or label file.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct ListFile {

@@ -47,11 +47,6 @@ pub(super) fn parse(text: &str, lookup: Lookup<'_>) -> Result<Variables, ParseEr
     parse_with(text, Scope::after(lookup), false)
 }
 
-/// Like [`parse`], with [marks](crate::variables::text) in the values.
-pub(super) fn parse_marked(text: &str, lookup: Lookup<'_>) -> Result<Variables, ParseError> {
-    parse_with(text, Scope::after(lookup), true)
-}
-
 /// The variables from outside a file that its values may refer to.
 #[derive(Clone, Copy)]
 pub(super) struct Scope<'a> {
@@ -61,7 +56,7 @@ pub(super) struct Scope<'a> {
 }
 
 impl<'a> Scope<'a> {
-    fn after(defaults: Lookup<'a>) -> Self {
+    pub(super) fn after(defaults: Lookup<'a>) -> Self {
         Self {
             overrides: &|_| None,
             defaults,

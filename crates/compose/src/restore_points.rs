@@ -23,12 +23,6 @@ impl Field for PointScope {
         }
     }
 
-    fn merge(&mut self, over: Self) {
-        if over != Self::Unset {
-            *self = over;
-        }
-    }
-
     fn write(&self) -> Node {
         let name = match self {
             Self::None => "none",

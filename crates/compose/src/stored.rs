@@ -76,7 +76,7 @@ pub fn parse_env_file(
     content: &str,
     shell: &dyn Fn(&str) -> Option<String>,
 ) -> Result<BTreeMap<String, (String, Vec<String>)>> {
-    let parsed = dotenv::parse_marked(content, shell)
+    let parsed = dotenv::parse_with(content, dotenv::Scope::after(shell), true)
         .map_err(|error| LoadError::message(format!("{path}:{}: {}", error.line, error.why)))?;
 
     let mut variables = BTreeMap::new();

@@ -56,10 +56,7 @@ fn inherit_files(base: &mut Vec<FileUse>, over: &mut Vec<FileUse>, directory: &s
         return;
     }
 
-    let target = |file: &FileUse| match file.target.as_str() {
-        "" => Path::new(directory).join(&file.source),
-        target => Path::new(directory).join(target),
-    };
+    let target = |file: &FileUse| Path::new(directory).join(file.target());
     let replaced: Vec<_> = over.iter().map(target).collect();
     base.retain(|file| !replaced.contains(&target(file)));
     over.append(base);

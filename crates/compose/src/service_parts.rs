@@ -176,6 +176,16 @@ fn range_of(node: &Node) -> Option<(u16, u16)> {
     (0 < first && first <= last).then_some((first, last))
 }
 
+impl FileUse {
+    /// Returns the target, which defaults to the source.
+    pub fn target(&self) -> &str {
+        match self.target.as_str() {
+            "" => &self.source,
+            target => target,
+        }
+    }
+}
+
 impl Element for FileUse {
     type Key = String;
 

@@ -255,13 +255,8 @@ impl Findings {
                     && !secret.environment.is_empty()
                     && !fixed_secrets.contains_key(&used.source)
                 {
-                    let target = if used.target.is_empty() {
-                        &used.source
-                    } else {
-                        &used.target
-                    };
                     uses.files
-                        .insert(target.clone(), secret.environment.clone());
+                        .insert(used.target().to_owned(), secret.environment.clone());
                 }
             }
 

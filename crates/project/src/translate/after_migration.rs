@@ -117,14 +117,9 @@ pub fn reuse(loaded: &mut Loaded, stack: &Stack<'_>, existing: &Existing, option
             ),
         ] {
             for used in uses {
-                let target = if used.target.is_empty() {
-                    &used.source
-                } else {
-                    &used.target
-                };
                 let (Some(object), Some(file)) = (
                     objects.get(&used.source),
-                    migration_record::file_at(old, kind, target),
+                    migration_record::file_at(old, kind, used.target()),
                 ) else {
                     continue;
                 };

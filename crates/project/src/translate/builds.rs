@@ -102,12 +102,7 @@ fn request(loaded: &Loaded, build: &Build, options: ImageOptions) -> Result<Buil
                 "the secret {source} needs a file or environment in the top-level secrets section"
             )));
         };
-        let id = if used.target.is_empty() {
-            source
-        } else {
-            &used.target
-        };
-        secrets.insert(id.clone(), loaded.content(object)?);
+        secrets.insert(used.target().to_owned(), loaded.content(object)?);
     }
     let contexts = &build.additional_contexts;
     if let Some(other) = contexts.values().find(|path| path.starts_with("service:")) {

@@ -134,12 +134,8 @@ fn local_files(loaded: &Loaded, service: &Service) -> Vec<(DataKind, File)> {
             .and_then(|path| loaded.attributes.get(&path).copied());
         let found = stored.unwrap_or_else(|| content::attributes(&metadata, project_owner, false));
         let (mode, (uid, gid)) = (found.mode & 0o777, found.owner);
-        let name = match used.target.as_str() {
-            "" => used.source.clone(),
-            target => target.to_owned(),
-        };
         let file = File {
-            name,
+            name: used.target().to_owned(),
             uid: uid.to_string(),
             gid: gid.to_string(),
             mode,

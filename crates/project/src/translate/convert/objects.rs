@@ -118,14 +118,10 @@ impl Stack<'_> {
         let or_zero = |id: &str| if id.is_empty() { "0" } else { id }.to_owned();
         uses.iter()
             .map(|used| {
-                let target = match used.target.as_str() {
-                    "" => &used.source,
-                    _ => &used.target,
-                };
                 let object = defined(kind, &used.source, objects)?;
                 Ok(FileReference {
                     source: self.name(&object.name, &used.source),
-                    target: target.clone(),
+                    target: used.target().to_owned(),
                     uid: or_zero(&used.uid),
                     gid: or_zero(&used.gid),
                     mode: used.mode.unwrap_or(0o444),

@@ -7,8 +7,7 @@ use shoal_api_types::{
     wire::{Service, ServiceSpec, Variable},
 };
 use shoal_compose::variables::{
-    Uses, find,
-    text::{self, Token},
+    Uses, find, text,
     uses::{entry, key_of},
 };
 use shoal_types::variable::PLACEHOLDER;
@@ -62,7 +61,7 @@ fn copy_local(spec: &mut ServiceSpec, source: &ServiceSpec) {
     let (mut uses, theirs) = (Uses::of(spec), Uses::of(source));
     let mut local = BTreeMap::new();
     for (key, tokens) in &theirs.computed {
-        local.extend(parts(entry(source, key).unwrap_or_default(), tokens));
+        local.extend(text::parts(entry(source, key).unwrap_or_default(), tokens));
     }
     local.retain(|name, value| theirs.local.contains(*name) && !value.contains(PLACEHOLDER));
 
@@ -107,22 +106,4 @@ fn copy_local(spec: &mut ServiceSpec, source: &ServiceSpec) {
         }
     }
     uses.store(spec);
-}
-
-/// Returns the part of `value` that each variable gave.
-fn parts<'a>(value: &'a str, tokens: &'a [Token]) -> Vec<(&'a str, &'a str)> {
-    let (mut found, mut open, mut end) = (Vec::new(), Vec::new(), 0);
-    for token in tokens {
-        match token {
-            Token::Text(length) => end += length,
-            Token::Open(expression) => open.push((expression, end)),
-            Token::Close => {
-                let closed = open.pop().filter(|(expression, _)| !expression.is_test());
-                found.extend(closed.and_then(|(expression, start)| {
-                    Some((expression.name.as_str(), value.get(start..end)?))
-                }));
-            }
-        }
-    }
-    found
 }

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use shoal_api_types::{client::Client, convert::options, wire::ServiceSpec};
 
 use super::retry::concurrently;
-use crate::model::{desired::Desired, existing::Existing, service_list};
+use crate::model::{desired::Desired, existing::Existing, service_list, spec::mounts};
 
 /// Returns the lines. The volumes of an image are known only if the manager has that image.
 ///
@@ -16,11 +16,12 @@ pub async fn notes(
     images: &BTreeMap<String, String>,
     existing: &Existing,
 ) -> Vec<String> {
-    let specs = || desired.services.iter().map(|service| &service.spec);
-    let lookups = specs().map(async |spec| api?.image(images.get(&spec.name)?).await.ok());
+    let lookups = desired
+        .specs()
+        .map(async |spec| api?.image(images.get(&spec.name)?).await.ok());
 
     let (mut lines, mut unknown) = (Vec::new(), Vec::new());
-    for (spec, image) in specs().zip(concurrently(lookups).await) {
+    for (spec, image) in desired.specs().zip(concurrently(lookups).await) {
         if image.is_none() && existing.service(&spec.name).is_none() {
             unknown.push(spec.name.clone());
         }
@@ -50,12 +51,7 @@ pub async fn notes(
 /// Lists the paths of a service's anonymous volumes.
 fn targets<'a>(spec: &'a ServiceSpec, of_image: impl Iterator<Item = &'a String>) -> String {
     let mut targets: BTreeSet<&str> = of_image.map(|path| path.trim_end_matches('/')).collect();
-    for mount in spec
-        .task_template
-        .container_spec
-        .iter()
-        .flat_map(|container| &container.mounts)
-    {
+    for mount in mounts(spec) {
         let target = mount.target.trim_end_matches('/');
         if mount.kind == "volume" && mount.source.is_empty() && mount.volume_options.is_none() {
             targets.insert(target);

@@ -14,6 +14,7 @@ use crate::model::{
     existing::{Cluster, Existing},
     internals::MONITOR,
     service_list,
+    spec::mounts,
 };
 
 /// Applies the defaults, and returns their descriptions, each with the objects that it applies to.
@@ -82,9 +83,8 @@ pub(crate) fn encryption_note(
 
 fn service(spec: &mut ServiceSpec, must_complete: bool, cluster: Cluster) -> Vec<&'static str> {
     let mut applied = Vec::new();
-    let containers = spec.task_template.container_spec.iter();
-    let has_volume = containers
-        .flat_map(|container| &container.mounts)
+    let has_volume = mounts(spec)
+        .iter()
         .any(|mount| mount.kind == "volume" && !mount.source.is_empty());
     if has_volume && !cluster.has_volume_policy && !spec.labels.contains_key(options::VOLUMES) {
         spec.labels
@@ -144,13 +144,10 @@ fn service(spec: &mut ServiceSpec, must_complete: bool, cluster: Cluster) -> Vec
 
 /// Returns the named volumes and bind mounts that a service can write to.
 pub fn writable(spec: &ServiceSpec) -> impl Iterator<Item = &Mount> {
-    let containers = spec.task_template.container_spec.iter();
-    containers
-        .flat_map(|container| &container.mounts)
-        .filter(|mount| {
-            let is_storage = matches!(mount.kind.as_str(), "volume" | "bind");
-            is_storage && !mount.source.is_empty() && !mount.read_only
-        })
+    mounts(spec).iter().filter(|mount| {
+        let is_storage = matches!(mount.kind.as_str(), "volume" | "bind");
+        is_storage && !mount.source.is_empty() && !mount.read_only
+    })
 }
 
 /// Whether a task's replacement can run beside it.

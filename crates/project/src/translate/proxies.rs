@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use shoal_api_types::{convert::options, wire::ServiceSpec};
 
-use crate::model::desired::Desired;
+use crate::model::{desired::Desired, spec::mounts};
 
 /// The prefixes of the labels with which proxies find their backends.
 const PROXY_LABELS: [&str; 2] = ["traefik.", "caddy"];
@@ -74,12 +74,7 @@ pub(crate) fn is_global(spec: &ServiceSpec) -> bool {
 }
 
 fn mounts_socket(spec: &ServiceSpec) -> bool {
-    let mut mounts = spec
-        .task_template
-        .container_spec
-        .iter()
-        .flat_map(|c| &c.mounts);
-    mounts.any(|mount| {
+    mounts(spec).iter().any(|mount| {
         let name = mount.source.rsplit('/').next();
         mount.kind == "bind" && matches!(name, Some("docker.sock" | "shoal.sock"))
     })
@@ -114,10 +109,7 @@ fn is_backend(spec: &ServiceSpec) -> bool {
 /// Returns whether the service asks for its replicas to be on different nodes.
 fn spreads(spec: &ServiceSpec) -> bool {
     let task = &spec.task_template;
-    let mut mounts = task
-        .container_spec
-        .iter()
-        .flat_map(|container| &container.mounts);
+    let mut mounts = mounts(spec).iter();
     let is_limited = task
         .placement
         .as_ref()

@@ -4,12 +4,9 @@ use shoal_compose::Loaded;
 
 use crate::{
     error::Result,
-    model::existing::Existing,
+    model::{existing::Existing, spec::mounts},
     run::{dry_run, outside::Deployment},
-    translate::{
-        groups::members::{key, mounts, specs},
-        host_paths,
-    },
+    translate::host_paths,
 };
 
 /// Asks the nodes for the files in the host paths, and restricts the services accordingly.
@@ -19,7 +16,9 @@ pub(crate) async fn locate_host_paths(
     loaded: &mut Loaded,
     prunes: bool,
 ) -> Result {
-    if specs(&deployment.desired)
+    if deployment
+        .desired
+        .specs()
         .flat_map(mounts)
         .all(|mount| host_paths::path_of(mount).is_none())
     {
@@ -51,7 +50,7 @@ pub(crate) async fn locate_host_paths(
     let outcome = host_paths::apply(&mut deployment.desired, existing, &verdict);
     for (name, problem) in outcome.problems {
         loaded.report.problem(
-            &["services", key(&deployment.stack, &name), "volumes"],
+            &["services", deployment.stack.short_name(&name), "volumes"],
             problem,
         );
     }

@@ -24,7 +24,7 @@ use crate::{
     translate::{
         groups::{
             labels::{keep_ungrouped, resolve_links, set_nodes},
-            members::{is_filled, key, specs, stays},
+            members::{is_filled, stays},
             notes::{describe, proxy_note, refusal},
         },
         proxies::{self, Reach},
@@ -44,10 +44,12 @@ pub async fn plan(
 
     // An empty label turns the automatic links off.
     let mut proxies = proxies::find(&deployment.desired);
-    let labels: Vec<_> = specs(&deployment.desired)
+    let labels: Vec<_> = deployment
+        .desired
+        .specs()
         .map(|spec| spec.labels.clone())
         .collect();
-    for spec in specs(&deployment.desired) {
+    for spec in deployment.desired.specs() {
         if spec
             .labels
             .get(options::GROUP_WITH)
@@ -98,8 +100,11 @@ pub async fn plan(
         .iter()
         .filter(|group| !group.problem.is_empty())
     {
-        let first = specs(&deployment.desired).find(|spec| group.services.contains(&spec.name));
-        let name = first.map_or("", |spec| key(&deployment.stack, &spec.name));
+        let first = deployment
+            .desired
+            .specs()
+            .find(|spec| group.services.contains(&spec.name));
+        let name = first.map_or("", |spec| deployment.stack.short_name(&spec.name));
         loaded.report.problem(&["services", name], refusal(group));
     }
     loaded.report.check()?;

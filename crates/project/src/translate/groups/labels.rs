@@ -6,10 +6,7 @@ use shoal_api_types::{
 };
 use shoal_compose::Loaded;
 
-use super::{
-    members::{key, specs, stays},
-    notes::refusal,
-};
+use super::{members::stays, notes::refusal};
 use crate::{
     model::{desired::Desired, existing::Existing, spec::is_compose, stack::Stack},
     translate::defaults,
@@ -17,7 +14,7 @@ use crate::{
 
 /// Replaces the keys in each `shoal.group.with` with the names that the services have in the cluster.
 pub(crate) fn resolve_links(desired: &mut Desired, stack: &Stack<'_>, loaded: &mut Loaded) {
-    let known: Vec<String> = specs(desired).map(|spec| spec.name.clone()).collect();
+    let known: Vec<String> = desired.specs().map(|spec| spec.name.clone()).collect();
     for spec in desired.services.iter_mut().map(|service| &mut service.spec) {
         let Some(label) = spec.labels.get_mut(options::GROUP_WITH) else {
             continue;
@@ -35,7 +32,7 @@ pub(crate) fn resolve_links(desired: &mut Desired, stack: &Stack<'_>, loaded: &m
             if found.is_none() {
                 let path = [
                     "services",
-                    key(stack, &spec.name),
+                    stack.short_name(&spec.name),
                     "deploy",
                     "labels",
                     options::GROUP_WITH,

@@ -9,6 +9,7 @@ use super::{
     guess::Local,
     source::{NodePath, Source, below},
 };
+use crate::model::spec::mounts;
 
 /// Marks shipped files that the Compose file mounts writable.
 pub(crate) const WRITABLE_LABEL: &str = "shoal.path.writable";
@@ -36,12 +37,9 @@ pub struct Earlier {
 
 impl Earlier {
     pub fn mounts(&self) -> impl Iterator<Item = (&ServiceSpec, &Mount)> {
-        self.services.iter().flat_map(|spec| {
-            let containers = spec.task_template.container_spec.iter();
-            containers
-                .flat_map(|container| &container.mounts)
-                .map(move |mount| (spec, mount))
-        })
+        self.services
+            .iter()
+            .flat_map(|spec| mounts(spec).iter().map(move |mount| (spec, mount)))
     }
 
     fn labels_of(&self, volume: &str) -> impl Iterator<Item = &Map> {

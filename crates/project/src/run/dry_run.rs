@@ -181,10 +181,7 @@ fn key(project: &Project, stack: &Stack<'_>, kind: &str, name: &str) -> String {
     let mut named = files.chain(networks.map(|(key, o)| (key, &o.name)));
     match named.find(|(_, given)| *given == name) {
         Some((key, _)) => key.clone(),
-        None => name
-            .strip_prefix(&stack.scope(""))
-            .unwrap_or(name)
-            .to_owned(),
+        None => stack.short_name(name).to_owned(),
     }
 }
 

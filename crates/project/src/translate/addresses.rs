@@ -30,12 +30,8 @@ pub fn apply(
             }
 
             let name = stack.scope(key);
-            let named = loaded
-                .project
-                .networks
-                .get(network)
-                .filter(|found| !found.name.is_empty());
-            let network = named.map_or_else(|| stack.scope(network), |found| found.name.clone());
+            let defined = loaded.project.networks.get(network);
+            let network = stack.name(defined.map_or("", |found| &found.name), network);
             let reserved = if service.deploy.endpoint_mode.eq_ignore_ascii_case("dnsrr") {
                 Err("endpoint_mode: dnsrr has no virtual IP")
             } else {

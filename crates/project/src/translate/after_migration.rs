@@ -123,11 +123,7 @@ pub fn reuse(loaded: &mut Loaded, stack: &Stack<'_>, existing: &Existing, option
                 ) else {
                     continue;
                 };
-                let name = if object.name.is_empty() {
-                    stack.scope(&used.source)
-                } else {
-                    object.name.clone()
-                };
+                let name = stack.name(&object.name, &used.source);
                 let is_missing = match object.environment.as_str() {
                     "" => !object.file.is_empty() && !Path::new(&object.file).exists(),
                     variable => {

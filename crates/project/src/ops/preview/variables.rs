@@ -12,11 +12,7 @@ use shoal_compose::{
 use shoal_types::{object::Sensitive, variable::PLACEHOLDER};
 
 use crate::{
-    model::{
-        credentials::secret_in,
-        stack::Stack,
-        variables::bind::{DEFAULT_FILE, Layout},
-    },
+    model::{credentials::secret_in, stack::Stack, variables::bind::DEFAULT_FILE},
     translate::forked,
 };
 
@@ -51,9 +47,9 @@ pub fn inherited(
             .any(|uses| uses.fixed.contains_key(name))
     };
 
-    let (layout, mut kept) = (Layout::of(&Stack(&loaded.name), &[]), BTreeMap::new());
+    let (stack, mut kept) = (Stack(&loaded.name), BTreeMap::new());
     for spec in copied {
-        let (service, uses) = (layout.short_name(spec), Uses::of(spec));
+        let (service, uses) = (stack.short_name(&spec.name), Uses::of(spec));
         for (key, value) in entries(spec) {
             let mut parts =
                 text::parts(value, uses.computed.get(key).map_or(&[][..], Vec::as_slice));

@@ -9,10 +9,7 @@ use crate::{
     error::{Error, Result},
     model::{
         stack::Stack,
-        variables::{
-            bind::{DEFAULT_FILE, Layout},
-            is_service_file,
-        },
+        variables::{bind::DEFAULT_FILE, is_service_file},
     },
 };
 
@@ -33,10 +30,9 @@ impl<'a> Recipients<'a> {
         local: BTreeMap<String, Uses>,
         stored: &'a [Variable],
     ) -> Self {
-        let layout = Layout::of(stack, &[]);
         let named = |service: &Service| {
             (
-                layout.short_name(&service.spec).to_owned(),
+                stack.short_name(&service.spec.name).to_owned(),
                 Uses::of(&service.spec),
             )
         };

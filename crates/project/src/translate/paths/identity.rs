@@ -233,11 +233,7 @@ fn deployed_home(loaded: &Loaded, earlier: &Earlier) -> Option<String> {
 /// Keeps a volume's deployed `device` if only the client's `$HOME` or `$PWD` differs.
 pub(crate) fn keep_devices(loaded: &mut Loaded, stack: &Stack<'_>, earlier: &Earlier) {
     for (key, volume) in &mut loaded.project.volumes {
-        let name = if volume.name.is_empty() {
-            stack.scope(key)
-        } else {
-            volume.name.clone()
-        };
+        let name = stack.name(&volume.name, key);
         let mut same = earlier.mounts().filter(|(_, mount)| mount.source == name);
         if let Some(old) = same.find_map(|(_, mount)| device(mount))
             && let Some(new) = volume.driver_opts.get_mut("device")

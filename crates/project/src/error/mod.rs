@@ -177,11 +177,8 @@ impl Error {
 
     /// The code of the daemon's response. dockerd sends none.
     pub fn code(&self) -> Option<ErrorCode> {
-        match self {
+        match self.root() {
             Self::Refused { body, .. } | Self::NotFound(body) => body.code,
-            Self::Wrapped { error, .. }
-            | Self::Stopped { error, .. }
-            | Self::Tagged { error, .. } => error.code(),
             _ => None,
         }
     }
@@ -279,10 +276,7 @@ pub fn failed<'a, E: Into<Error>>(
 
 /// Returns whether `error` says nothing about the request itself, which may have taken effect.
 pub fn is_transient(error: &Error) -> bool {
-    match error {
-        Error::Wrapped { error, .. }
-        | Error::Stopped { error, .. }
-        | Error::Tagged { error, .. } => is_transient(error),
+    match error.root() {
         Error::Client(error) => matches!(
             error,
             ClientError::Unreachable { .. }

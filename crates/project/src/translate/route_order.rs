@@ -1,12 +1,12 @@
 //! Orders the services of a deployment so that the cluster accepts their routes.
 
 use shoal_api_types::{
-    convert::{options, traefik},
+    convert::options,
     wire::{Service, ServiceSpec},
 };
 use shoal_types::spec::{Route, stack_of};
 
-use crate::model::desired::DesiredService;
+use crate::model::{desired::DesiredService, spec::routes};
 
 /// Moves a service behind the services that still hold one of its routes, because those must first drop the route or get a
 /// weight, and behind the services of its `forward-auth=`. `depends_on` takes precedence.
@@ -40,9 +40,8 @@ pub fn apply(services: &mut Vec<DesiredService>, existing: &[Service]) {
 /// Returns the names of the other services that the `forward-auth=` options of `spec` may mean.
 fn auth_services(spec: &ServiceSpec) -> Vec<String> {
     let stack = stack_of(&spec.labels).unwrap_or_default();
-    let routes = [options::routes(&spec.labels), traefik::routes(&spec.labels)];
-    let routes = routes.into_iter().flatten().flatten();
-    routes
+    routes(spec)
+        .into_iter()
         .filter_map(|route| route.proxy.forward_auth)
         .flat_map(|auth| [format!("{stack}_{}", auth.service), auth.service])
         .filter(|name| *name != spec.name)

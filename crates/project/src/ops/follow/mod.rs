@@ -11,7 +11,7 @@ use std::{
 };
 
 use shoal_api_types::wire::{StoredFile, VariableUpdate};
-use shoal_compose::{Loaded, Sources, input_files};
+use shoal_compose::{Loaded, Sources};
 use shoal_image_name::reference::Reference;
 use shoal_types::{
     image::repository_of,
@@ -126,12 +126,8 @@ pub async fn needs(
     }
     for build in &builds {
         let args = &build.args;
-        let text = args
-            .dockerfile
-            .clone()
-            .or_else(|| input_files::read_file(args.file.as_ref()?).ok());
         images.extend(
-            program::stages(&text.unwrap_or_default(), &args.build_arg)
+            program::stages(&args.dockerfile_text(), &args.build_arg)
                 .into_iter()
                 .map(|(_, base)| base),
         );

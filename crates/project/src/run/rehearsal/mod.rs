@@ -179,13 +179,14 @@ async fn attempt(
         user: cx.caller.user(),
         ..ForkRequest::default()
     };
+    let failed_copy = |error: Error| Setback {
+        is_transient: is_transient(&error),
+        ..Setback::inconclusive(Phase::Copy, error.to_string())
+    };
     let created = fork::create(production.submitter.cx, name, &request)
         .boxed_local()
         .await;
-    let status = created.map_err(|error| Setback {
-        is_transient: is_transient(&error),
-        ..Setback::inconclusive(Phase::Copy, error.to_string())
-    })?;
+    let status = created.map_err(failed_copy)?;
     say(production, &fork::summary(&status));
 
     for (title, names) in [
@@ -205,10 +206,7 @@ async fn attempt(
         .begin(true)
         .boxed_local()
         .await;
-    let reference = reference.map_err(|error| Setback {
-        is_transient: is_transient(&error),
-        ..Setback::inconclusive(Phase::Copy, error.to_string())
-    })?;
+    let reference = reference.map_err(failed_copy)?;
 
     let trial = Trial {
         production,

@@ -24,7 +24,13 @@ use tokio::{
 };
 use tracing::debug;
 
-use crate::{images::ClusterImages, router::Traffic, task::worker::WorkerContext};
+use crate::{
+    backups::{self, capture},
+    images::ClusterImages,
+    observe, purge, recovery,
+    router::Traffic,
+    task::worker::WorkerContext,
+};
 
 /// How long the manager waits for the connection.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
@@ -57,112 +63,81 @@ pub(crate) async fn answer(
     ticket: u64,
     open: Open,
 ) {
-    let engine = context.engine.clone();
-    match open {
-        Open::Logs { task, options } => {
-            if let Err(error) = send_logs(&engine, &dialer, ticket, task, options).await {
-                let error = error_chain(&error);
-                debug!(task.id = %task, error, "failed to send task logs to the manager");
-            }
-        }
-        Open::SearchLogs(query) => search_logs(&engine, &dialer, ticket, *query).await,
-        Open::Image { image } => {
-            if let Err(error) = send_image(&images, &dialer, ticket, &image).await {
-                let error = error_chain(&error);
-                debug!(image, error, "failed to send an image to the manager");
-            }
-        }
-        Open::Volume(request) => match dial_back(&dialer, ticket).await {
-            Ok(stream) => engine.serve_volume(request, stream).await,
-            Err(error) => {
-                let error = error_chain(&error);
-                debug!(error, "failed to connect to the manager for a volume move");
-            }
-        },
-        Open::Replica(request) => match dial_back(&dialer, ticket).await {
-            Ok(stream) => engine.serve_replica(request, stream).await,
-            Err(error) => debug!(%error, "failed to connect to the manager for a replication"),
-        },
-        Open::SnapshotTransfer(request) => match dial_back(&dialer, ticket).await {
-            Ok(stream) => engine.serve_snapshot_transfer(request, stream).await,
-            Err(error) => debug!(%error, "failed to connect to the manager for a restore"),
-        },
-        Open::Snapshot(request) => {
-            let served = async {
-                let stream = dial_back(&dialer, ticket).await?;
-                Ok::<_, ReplyError>(engine.serve_snapshot(request, stream).await?)
-            };
-            if let Err(error) = Box::pin(served).await {
-                let error = error_chain(&error);
-                debug!(error, "failed to answer a snapshot request");
-            }
-        }
-        Open::Backup(request) => {
-            let served = async {
-                let stream = dial_back(&dialer, ticket).await?;
-                Ok::<_, ReplyError>(crate::backups::serve(context, *request, stream).await?)
-            };
-            if let Err(error) = Box::pin(served).await {
-                let error = error_chain(&error);
-                debug!(error, "failed to answer a backup request");
-            }
-        }
-        Open::FetchImage(request) => {
-            if let Err(error) = fetch_image(&context.images, &dialer, ticket, &request).await {
-                let (image, error) = (request.image, error_chain(&error));
-                debug!(image, error, "failed to report an image fetch");
-            }
-        }
-        Open::History { containers, period } => {
-            let history = engine.history(&containers, period);
-            if let Err(error) = send_history(&dialer, ticket, &history).await {
-                let error = error_chain(&error);
-                debug!(error, "failed to send a usage history to the manager");
-            }
-        }
-        Open::Traffic => {
-            if let Err(error) = send_traffic(&dialer, ticket, &requests).await {
-                let error = error_chain(&error);
-                debug!(error, "failed to send the router's counters to the manager");
-            }
-        }
-        Open::VolumeUsage(names) => {
-            if let Err(error) = send_volume_usage(&engine, &dialer, ticket, names).await {
-                let error = error_chain(&error);
-                debug!(error, "failed to send volume sizes to the manager");
-            }
-        }
-        Open::PurgeStack(request) => match dial_back(&dialer, ticket).await {
-            Ok(stream) => Box::pin(crate::purge::serve(&context, &request, stream)).await,
-            Err(error) => debug!(%error, "failed to connect to the manager for a stack's removal"),
-        },
-        Open::Observe(request) => match dial_back(&dialer, ticket).await {
-            Ok(stream) => Box::pin(crate::observe::serve(&context, &request, stream)).await,
-            Err(error) => debug!(%error, "failed to connect to the manager for a project's checks"),
-        },
-        Open::Capture(request) => match dial_back(&dialer, ticket).await {
-            Ok(stream) => Box::pin(crate::backups::capture::serve(&engine, &request, stream)).await,
-            Err(error) => debug!(%error, "failed to connect to the manager for a capture"),
-        },
-        Open::CopySizes(sources) => match dial_back(&dialer, ticket).await {
-            Ok(stream) => crate::backups::capture::serve_sizes(&engine, sources, stream).await,
-            Err(error) => debug!(%error, "failed to connect to the manager for a fork's size"),
-        },
-        Open::Recovery => match dial_back(&dialer, ticket).await {
-            Ok(stream) => crate::recovery::serve(&context.engine, &context.images, stream).await,
-            Err(error) => debug!(%error, "failed to connect to the manager for a backup"),
-        },
-        Open::Containers => match dial_back(&dialer, ticket).await {
-            Ok(stream) => serve(stream),
-            Err(error) => {
-                let error = error_chain(&error);
-                debug!(
-                    error,
-                    "failed to connect to the manager for a forwarded request"
-                );
-            }
-        },
+    let request = describe(&open);
+    let served = async {
+        // The connection comes first, because the work may take longer than the ticket is valid.
+        let stream = dial_back(&dialer, ticket).await?;
+        Box::pin(respond(&requests, &images, &context, serve, open, stream)).await
+    };
+    if let Err(error) = served.await {
+        let error = error_chain(&error);
+        debug!(request, error, "failed to answer a manager's request");
     }
+}
+
+/// Names a request for the log. Its `Debug` form is not suitable, because it may contain credentials.
+fn describe(open: &Open) -> String {
+    let name = match open {
+        Open::Logs { task, .. } => return format!("logs of task {task}"),
+        Open::Image { image } => return format!("image {image}"),
+        Open::FetchImage(request) => return format!("fetch of image {}", request.image),
+        Open::SearchLogs(_) => "log search",
+        Open::Volume(_) => "volume move",
+        Open::Replica(_) => "replication",
+        Open::SnapshotTransfer(_) => "restore",
+        Open::Snapshot(_) => "snapshot",
+        Open::Backup(_) => "backup",
+        Open::History { .. } => "usage history",
+        Open::Traffic => "router's counters",
+        Open::VolumeUsage(_) => "volume sizes",
+        Open::PurgeStack(_) => "stack's removal",
+        Open::Observe(_) => "project's checks",
+        Open::Capture(_) => "capture",
+        Open::CopySizes(_) => "fork's size",
+        Open::Recovery => "cluster backup",
+        Open::Containers => "container API",
+    };
+    name.to_owned()
+}
+
+async fn respond(
+    requests: &Traffic,
+    images: &PeerServer,
+    context: &Arc<WorkerContext>,
+    serve: Serve,
+    open: Open,
+    stream: Stream,
+) -> Result<(), ReplyError> {
+    let engine = &context.engine;
+    match open {
+        Open::Logs { task, options } => send_logs(engine, stream, task, options).await?,
+        Open::SearchLogs(query) => Box::pin(search_logs(engine, stream, *query)).await?,
+        Open::Image { image } => {
+            images
+                .serve(&image, Access::Stored, Box::new(stream))
+                .await?;
+        }
+        Open::Volume(request) => engine.serve_volume(request, stream).await,
+        Open::Replica(request) => engine.serve_replica(request, stream).await,
+        Open::SnapshotTransfer(request) => engine.serve_snapshot_transfer(request, stream).await,
+        Open::Snapshot(request) => Box::pin(engine.serve_snapshot(request, stream)).await?,
+        Open::Backup(request) => {
+            Box::pin(backups::serve(context.clone(), *request, stream)).await?;
+        }
+        Open::FetchImage(request) => fetch_image(&context.images, stream, &request).await?,
+        Open::History { containers, period } => {
+            send_history(stream, &engine.history(&containers, period)).await?;
+        }
+        Open::Traffic => send_traffic(stream, requests).await?,
+        Open::VolumeUsage(names) => send_volume_usage(engine, stream, names).await?,
+        Open::PurgeStack(request) => Box::pin(purge::serve(context, &request, stream)).await,
+        Open::Observe(request) => Box::pin(observe::serve(context, &request, stream)).await,
+        Open::Capture(request) => Box::pin(capture::serve(engine, &request, stream)).await,
+        Open::CopySizes(sources) => capture::serve_sizes(engine, sources, stream).await,
+        Open::Recovery => recovery::serve(engine, &context.images, stream).await,
+        Open::Containers => serve(stream),
+    }
+    Ok(())
 }
 
 /// Connects to the manager that issued `ticket`.
@@ -172,8 +147,7 @@ async fn dial_back(dialer: &Dialer, ticket: u64) -> Result<Stream, ReplyError> {
     Ok(stream.map_err(|_elapsed| ReplyError::Timeout)??)
 }
 
-async fn send_history(dialer: &Dialer, ticket: u64, history: &History) -> Result<(), ReplyError> {
-    let stream = dial_back(dialer, ticket).await?;
+async fn send_history(stream: Stream, history: &History) -> Result<(), ReplyError> {
     let (mut to_manager, mut from_manager) = session::open::<History, History, _>(stream);
     to_manager.send(history).await?;
     // Closing first could discard the answer.
@@ -181,8 +155,7 @@ async fn send_history(dialer: &Dialer, ticket: u64, history: &History) -> Result
     Ok(())
 }
 
-async fn send_traffic(dialer: &Dialer, ticket: u64, requests: &Traffic) -> Result<(), ReplyError> {
-    let stream = dial_back(dialer, ticket).await?;
+async fn send_traffic(stream: Stream, requests: &Traffic) -> Result<(), ReplyError> {
     let (mut to_manager, mut from_manager) =
         session::open::<wire::TrafficTotals, wire::TrafficTotals, _>(stream);
     to_manager.send(&requests.totals().await).await?;
@@ -193,14 +166,11 @@ async fn send_traffic(dialer: &Dialer, ticket: u64, requests: &Traffic) -> Resul
 
 async fn send_volume_usage(
     engine: &Engine,
-    dialer: &Dialer,
-    ticket: u64,
+    stream: Stream,
     names: Vec<String>,
 ) -> Result<(), ReplyError> {
     type Sizes = std::collections::BTreeMap<String, wire::VolumeUsage>;
 
-    // Measuring a large directory takes longer than the ticket is valid.
-    let stream = dial_back(dialer, ticket).await?;
     let (mut to_manager, mut from_manager) = session::open::<Sizes, Sizes, _>(stream);
 
     let mut sizes = Sizes::new();
@@ -216,26 +186,12 @@ async fn send_volume_usage(
     Ok(())
 }
 
-async fn send_image(
-    images: &PeerServer,
-    dialer: &Dialer,
-    ticket: u64,
-    image: &str,
-) -> Result<(), ReplyError> {
-    let stream = dial_back(dialer, ticket).await?;
-    Ok(images
-        .serve(image, Access::Stored, Box::new(stream))
-        .await?)
-}
-
 /// Fetches an image for a volume move, and reports the result. The manager cancels the fetch by closing the stream.
 async fn fetch_image(
     images: &ClusterImages,
-    dialer: &Dialer,
-    ticket: u64,
+    mut stream: Stream,
     request: &ImageFetch,
 ) -> Result<(), ReplyError> {
-    let mut stream = dial_back(dialer, ticket).await?;
     let fetched = tokio::select! {
         fetched = images.prefetch(request) => fetched,
         _closed = stream.read_u8() => return Ok(()),
@@ -258,34 +214,30 @@ async fn fetch_image(
     Ok(())
 }
 
-async fn search_logs(engine: &Engine, dialer: &Dialer, ticket: u64, query: wire::LogSearch) {
-    let served = async {
-        let stream = dial_back(dialer, ticket).await?;
-        let (mut to_manager, mut from_manager) =
-            session::open::<wire::SearchFrame, LogFrame, _>(stream);
-        let mut frames = engine.task_logs().search(query);
-        while let Some(frame) = frames.recv().await {
-            to_manager.send(&frame).await?;
-        }
-
-        // Closing first could discard the answer, which a slow client reads much later.
-        to_manager.close().await?;
-        let _closed = time::timeout(Duration::from_hours(1), from_manager.receive()).await;
-        Ok::<_, ReplyError>(())
-    };
-    if let Err(error) = Box::pin(served).await {
-        debug!(error = error_chain(&error), "failed to answer a log search");
+async fn search_logs(
+    engine: &Engine,
+    stream: Stream,
+    query: wire::LogSearch,
+) -> Result<(), ReplyError> {
+    let (mut to_manager, mut from_manager) =
+        session::open::<wire::SearchFrame, LogFrame, _>(stream);
+    let mut frames = engine.task_logs().search(query);
+    while let Some(frame) = frames.recv().await {
+        to_manager.send(&frame).await?;
     }
+
+    // Closing first could discard the answer, which a slow client reads much later.
+    to_manager.close().await?;
+    let _closed = time::timeout(Duration::from_hours(1), from_manager.receive()).await;
+    Ok(())
 }
 
 async fn send_logs(
     engine: &Engine,
-    dialer: &Dialer,
-    ticket: u64,
+    stream: Stream,
     task: TaskId,
     options: wire::LogOptions,
 ) -> Result<(), ReplyError> {
-    let stream = dial_back(dialer, ticket).await?;
     let (mut to_manager, mut from_manager) = session::open::<LogFrame, LogFrame, _>(stream);
     let container = task.container();
     let failed = |error: &dyn std::error::Error| LogFrame::Failed {

@@ -7,6 +7,7 @@ use shoal_engine::{
     Engine,
     image::peer::{Access, PeerError, PeerServer},
     runtime::Stream as Output,
+    volumes::write_frame,
 };
 use shoal_transport::{
     dial::{DialError, Dialer},
@@ -18,10 +19,7 @@ use shoal_types::{
     text::error_chain,
     wire::{self, History, ImageFetch, LogFrame, Open, Purpose, VolumeFrame},
 };
-use tokio::{
-    io::{AsyncReadExt as _, AsyncWriteExt as _},
-    time,
-};
+use tokio::{io::AsyncReadExt as _, time};
 use tracing::debug;
 
 use crate::{
@@ -204,11 +202,7 @@ async fn fetch_image(
             (VolumeFrame::Failed, message)
         }
     };
-    let header = kind.header(message.len());
-    let header = header.ok_or_else(|| io::Error::from(io::ErrorKind::InvalidData))?;
-    stream.write_u32(header).await?;
-    stream.write_all(message.as_bytes()).await?;
-    stream.flush().await?;
+    write_frame(&mut stream, kind, message.as_bytes()).await?;
     // Closing first could discard the answer.
     let _closed = time::timeout(DIAL_TIMEOUT, stream.read_u8()).await;
     Ok(())

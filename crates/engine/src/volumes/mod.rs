@@ -65,7 +65,7 @@ pub use self::{
     parts::{PROJECT_PART, Parts},
     pause::Pause,
     plugin_client::PluginError,
-    protected::{Capture, Staging, unmount_images},
+    protected::{Capture, Staging, unmount_images, write_frame},
     record::ANONYMOUS_LABEL,
     replaced::{find_replaced, is_replaced},
     scratch::Scratch,

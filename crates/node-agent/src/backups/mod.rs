@@ -7,7 +7,7 @@ mod restore;
 
 use std::{io, sync::Arc, time::Duration};
 
-use shoal_engine::{Engine, Machine, image::Proxies};
+use shoal_engine::{Engine, Machine, image::Proxies, volumes::write_frame};
 use shoal_storage::restic::Restic;
 use shoal_transport::stream::Stream;
 use shoal_types::{
@@ -17,11 +17,7 @@ use shoal_types::{
         backup::{Backup, Event, Failure, Repository, Request},
     },
 };
-use tokio::{
-    io::{AsyncReadExt as _, AsyncWriteExt as _},
-    task::spawn_blocking,
-    time,
-};
+use tokio::{io::AsyncReadExt as _, task::spawn_blocking, time};
 
 use self::jobs::Jobs;
 use crate::task::worker::WorkerContext;
@@ -52,7 +48,7 @@ pub(crate) async fn serve(
             () = time::sleep(PROGRESS_INTERVAL) => {}
         }
         let event = serde_json::to_vec(&Event::Progress(job.progress()))?;
-        send(&mut stream, VolumeFrame::Data, &event).await?;
+        write_frame(&mut stream, VolumeFrame::Data, &event).await?;
     };
     JOBS.reported(&job);
 
@@ -61,21 +57,12 @@ pub(crate) async fn serve(
         Err(failure) => (VolumeFrame::Failed, failure.message.clone()),
     };
     let event = serde_json::to_vec(&Event::Finished(result))?;
-    send(&mut stream, VolumeFrame::Data, &event).await?;
-    send(&mut stream, end, message.as_bytes()).await?;
+    write_frame(&mut stream, VolumeFrame::Data, &event).await?;
+    write_frame(&mut stream, end, message.as_bytes()).await?;
 
     // Closing first could discard the answer.
     let _closed = time::timeout(CLOSE_TIMEOUT, stream.read_u8()).await;
     Ok(())
-}
-
-async fn send(stream: &mut Stream, kind: VolumeFrame, payload: &[u8]) -> io::Result<()> {
-    let header = kind
-        .header(payload.len())
-        .ok_or(io::ErrorKind::InvalidData)?;
-    stream.write_u32(header).await?;
-    stream.write_all(payload).await?;
-    stream.flush().await
 }
 
 /// Prepares restic for a repository, with a low priority and a memory limit.

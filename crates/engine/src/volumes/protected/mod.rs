@@ -28,7 +28,9 @@ use std::{
 use shoal_storage::btrfs::{self, Image};
 use tracing::warn;
 
-pub use self::{capture::Capture, maintenance::unmount_images, staging::Staging};
+pub use self::{
+    capture::Capture, maintenance::unmount_images, requests::write_frame, staging::Staging,
+};
 use super::{Record, VolumeError, Volumes, check_name, make_dir};
 use crate::json_file::failed;
 

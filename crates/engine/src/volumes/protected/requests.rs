@@ -254,7 +254,8 @@ fn describe(volume: &str, stored: Stored) -> VolumeSnapshot {
     }
 }
 
-async fn write_frame(
+/// Writes one frame of a volume stream, and flushes it.
+pub async fn write_frame(
     stream: &mut (impl AsyncWrite + Unpin),
     kind: VolumeFrame,
     payload: &[u8],

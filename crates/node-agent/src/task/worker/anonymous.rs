@@ -9,7 +9,7 @@ use shoal_engine::{
     runtime::Phase,
 };
 use shoal_types::{TaskState, object::Task, spec::STACK_LABEL};
-use tokio::{task::spawn_blocking, time::timeout};
+use tokio::time::timeout;
 
 use super::Worker;
 use crate::task::mounts;
@@ -58,14 +58,9 @@ impl Worker {
                 .iter()
                 .filter(|_| part_end.is_none())
                 .map(|other| mounts::anonymous_name(&other.id, &mount.target));
-            let (volumes, sources): (_, Vec<_>) =
-                (self.context.engine.volumes().clone(), sources.collect());
-            let provided = spawn_blocking(move || volumes.provide_part(&wanted, &sources)).await;
-            if provided
-                .map_err(StepError::transient)?
-                .map_err(StepError::transient)?
-                .is_new
-            {
+            let sources: Vec<_> = sources.collect();
+            let provided = self.on_volumes(move |volumes| volumes.provide_part(&wanted, &sources));
+            if provided.await?.is_new {
                 let volume = name.clone();
                 self.container
                     .events

@@ -1,6 +1,8 @@
 //! Provides the [project files](shoal_types::project_files) that a task mounts.
 
 use std::{
+    error::Error,
+    io,
     path::PathBuf,
     sync::{Arc, atomic::Ordering},
     time::Duration,
@@ -8,12 +10,13 @@ use std::{
 
 use shoal_engine::{
     ProjectMount,
-    blueprint::{Blueprint, MountPoint, MountSource},
+    blueprint::{Blueprint, MountPoint, MountSource, VolumeUse},
     container::StepError,
     events::EventKind,
     image::{Image, Lease, ProgressSink},
     image_config,
     runtime::Phase,
+    volumes::Volumes,
 };
 use shoal_types::{
     Desired, fork,
@@ -67,13 +70,9 @@ impl Worker {
             let Some((request, _lease)) = self.request(task, blueprint, image, mount).await? else {
                 continue;
             };
-            let (volumes, volume) = (
-                self.context.engine.volumes().clone(),
-                request.volume.name.clone(),
-            );
-            let prepared = spawn_blocking(move || request.prepare(&volumes)).await;
-            let prepared = prepared.map_err(StepError::transient)?;
-            let (prepared, has_conflicts) = prepared.map_err(StepError::transient)?;
+            let volume = request.volume.name.clone();
+            let prepared = self.on_volumes(move |volumes| request.prepare(volumes));
+            let (prepared, has_conflicts) = prepared.await?;
             self.has_conflicts
                 .fetch_or(has_conflicts, Ordering::Relaxed);
             if prepared.is_new {
@@ -108,14 +107,9 @@ impl Worker {
                 continue;
             };
 
-            let (volumes, path) = (
-                self.context.engine.volumes().clone(),
-                request.volume.labels[PATH_LABEL].clone(),
-            );
-            let conflicts = spawn_blocking(move || request.conflicts(&volumes)).await;
-            let conflicts = conflicts
-                .map_err(StepError::transient)?
-                .map_err(StepError::transient)?;
+            let path = request.volume.labels[PATH_LABEL].clone();
+            let conflicts = self.on_volumes(move |volumes| request.conflicts(volumes));
+            let conflicts = conflicts.await?;
             if !conflicts.is_empty() {
                 return Ok(Some(describe_conflicts(&path, &conflicts, rule)));
             }
@@ -152,30 +146,8 @@ impl Worker {
             return;
         }
 
-        let repaired = Box::pin(async {
-            let image = self.context.engine.images().get(&task.spec.container.image);
-            let image = image.map_err(StepError::transient)?;
-            for mount in self.confined_blueprint(task, &image).await?.mounts {
-                let volume = match mount.source {
-                    MountSource::Volume(volume) if volume.labels.contains_key(PATH_LABEL) => volume,
-                    _ => continue,
-                };
-                let request = ProjectMount {
-                    volume,
-                    read_only: mount.read_only,
-                    container: self.container.id(),
-                    user: self.context.user(task, &image)?,
-                    archive: None,
-                    inner: Vec::new(),
-                };
-                let volumes = self.context.engine.volumes().clone();
-                let repaired = spawn_blocking(move || request.repair(&volumes)).await;
-                repaired
-                    .map_err(StepError::transient)?
-                    .map_err(StepError::transient)?;
-            }
-            Ok(())
-        });
+        let is_shipped = |volume: &VolumeUse| volume.labels.contains_key(PATH_LABEL);
+        let repaired = Box::pin(self.for_each_mount(task, is_shipped, true, ProjectMount::repair));
         if let Err(StepError::Permanent(error) | StepError::Transient(error)) = repaired.await {
             warn!(error, "failed to repair the owners of the project's files");
         }
@@ -188,33 +160,53 @@ impl Worker {
             return;
         }
 
-        let carried = Box::pin(async {
-            let image = self.context.engine.images().get(&task.spec.container.image);
-            let image = image.map_err(StepError::transient)?;
-            for mount in self.confined_blueprint(&task, &image).await?.mounts {
-                let volume = match mount.source {
-                    MountSource::Volume(volume) if volume.subpath.ends_with(SINGLE_FILE) => volume,
-                    _ => continue,
-                };
-                let request = ProjectMount {
-                    volume,
-                    read_only: mount.read_only,
-                    container: self.container.id(),
-                    user: (0, 0),
-                    archive: None,
-                    inner: Vec::new(),
-                };
-                let volumes = self.context.engine.volumes().clone();
-                let carried = spawn_blocking(move || request.carry_writes(&volumes)).await;
-                carried
-                    .map_err(StepError::transient)?
-                    .map_err(StepError::transient)?;
-            }
-            Ok(())
-        });
+        let is_file = |volume: &VolumeUse| volume.subpath.ends_with(SINGLE_FILE);
+        let carried =
+            Box::pin(self.for_each_mount(&task, is_file, false, ProjectMount::carry_writes));
         if let Err(StepError::Permanent(error) | StepError::Transient(error)) = carried.await {
             warn!(error, "failed to keep the task's writes to a replaced file");
         }
+    }
+
+    /// Runs `work` on the selected volume mounts of `task`. Unless it `needs_user`, the user is root.
+    async fn for_each_mount(
+        &self,
+        task: &Task,
+        is_selected: fn(&VolumeUse) -> bool,
+        needs_user: bool,
+        work: fn(&ProjectMount, &Arc<Volumes>) -> io::Result<()>,
+    ) -> Result<(), StepError> {
+        let image = self.context.engine.images().get(&task.spec.container.image);
+        let image = image.map_err(StepError::transient)?;
+        for mount in self.confined_blueprint(task, &image).await?.mounts {
+            let volume = match mount.source {
+                MountSource::Volume(volume) if is_selected(&volume) => volume,
+                _ => continue,
+            };
+            let user = needs_user.then(|| self.context.user(task, &image));
+            let request = ProjectMount {
+                volume,
+                read_only: mount.read_only,
+                container: self.container.id(),
+                user: user.transpose()?.unwrap_or((0, 0)),
+                archive: None,
+                inner: Vec::new(),
+            };
+            self.on_volumes(move |volumes| work(&request, volumes))
+                .await?;
+        }
+        Ok(())
+    }
+
+    /// Runs `work` on a thread that may block. Its errors are transient.
+    pub(super) async fn on_volumes<T: Send + 'static, E: Error + Send + 'static>(
+        &self,
+        work: impl FnOnce(&Arc<Volumes>) -> Result<T, E> + Send + 'static,
+    ) -> Result<T, StepError> {
+        let volumes = self.context.engine.volumes().clone();
+        let result = spawn_blocking(move || work(&volumes)).await;
+        let result = result.map_err(StepError::transient)?;
+        result.map_err(StepError::transient)
     }
 
     /// Returns the newest other task that should run in the slot, if it runs with other files.

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use shoal_runtime::LimitSupport;
 use shoal_types::{
     ContainerId,
-    spec::{Bind, ContainerSpec, LogDriver, Protocol, Resources, Tmpfs},
+    spec::{Bind, ContainerSpec, LogDriver, MountKind, Protocol, Resources, Tmpfs},
 };
 
 pub use self::task::{host_options, memory_and_swap};
@@ -216,6 +216,44 @@ pub enum MountSource {
     Volume(VolumeUse),
     /// Always read-only.
     Image(ImageUse),
+}
+
+impl MountSource {
+    /// Converts a mount as it is written. The caller resolves its paths and names.
+    pub fn of(kind: &MountKind) -> Self {
+        match kind {
+            MountKind::Bind(bind) => Self::Bind(bind.clone()),
+            MountKind::Tmpfs(tmpfs) => Self::Tmpfs(tmpfs.clone()),
+            MountKind::Image { image, subpath } => Self::Image(ImageUse {
+                image: image.clone(),
+                subpath: subpath.clone(),
+                lower: Vec::new(),
+            }),
+            MountKind::Volume {
+                name,
+                no_copy,
+                labels,
+                driver_options,
+                subpath,
+            }
+            | MountKind::PluginVolume {
+                name,
+                no_copy,
+                labels,
+                driver_options,
+                subpath,
+                ..
+            } => Self::Volume(VolumeUse {
+                name: name.clone(),
+                driver: kind.plugin().unwrap_or_default().to_owned(),
+                no_copy: *no_copy,
+                labels: labels.clone(),
+                options: driver_options.clone(),
+                subpath: subpath.clone(),
+                ..VolumeUse::default()
+            }),
+        }
+    }
 }
 
 /// An image mount.

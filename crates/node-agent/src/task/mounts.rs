@@ -9,14 +9,14 @@ use std::{
 use sha2::{Digest, Sha256};
 use shoal_engine::{
     Engine, REPLICA_FILES,
-    blueprint::{ImageUse, MountPoint, MountSource, VolumeUse},
+    blueprint::{MountPoint, MountSource, VolumeUse},
     volumes::{PROJECT_PART, VolumeError},
 };
 use shoal_types::{
     ContainerId, ServiceId, TaskId,
     object::{NodeDescription, Task},
     project_files::{PATH_LABEL, SINGLE_FILE, Update},
-    spec::{Bind, MountKind, STACK_LABEL, stack_of},
+    spec::{STACK_LABEL, stack_of},
     template,
 };
 
@@ -33,53 +33,32 @@ pub(crate) fn mounts(
     let mut mounts = Vec::new();
     for mount in &task.spec.container.mounts {
         let target = expand_path(&mount.target)?;
-        let source = match &mount.kind {
-            MountKind::Bind(bind) => MountSource::Bind(Bind {
-                source: expand_path(&bind.source)?,
-                ..bind.clone()
-            }),
-            MountKind::Tmpfs(tmpfs) => MountSource::Tmpfs(tmpfs.clone()),
-            MountKind::Image { image, subpath } => MountSource::Image(ImageUse {
-                image: expand(image)?,
-                subpath: expand(subpath)?,
-                lower: Vec::new(),
-            }),
-            MountKind::Volume {
-                name,
-                no_copy,
-                labels,
-                driver_options,
-                subpath,
+        let mut source = MountSource::of(&mount.kind);
+        match &mut source {
+            MountSource::Bind(bind) => bind.source = expand_path(&bind.source)?,
+            MountSource::Tmpfs(_) => {}
+            MountSource::Image(used) => {
+                used.image = expand(&used.image)?;
+                used.subpath = expand(&used.subpath)?;
             }
-            | MountKind::PluginVolume {
-                name,
-                no_copy,
-                labels,
-                driver_options,
-                subpath,
-                ..
-            } => {
-                let expand_all = |map: &BTreeMap<String, String>| {
-                    let pairs = map.iter();
-                    let pairs = pairs.map(|(key, value)| Ok((key.clone(), expand(value)?)));
-                    pairs.collect::<Result<_, template::TemplateError>>()
-                };
-                let mut labels: BTreeMap<String, String> = expand_all(labels)?;
-                if let Some(mark) = &task.extensions.confined
-                    && mark.volumes.contains(name)
-                {
-                    labels.insert(STACK_LABEL.to_owned(), mark.stack.clone());
+            MountSource::Volume(used) => {
+                for value in used.labels.values_mut().chain(used.options.values_mut()) {
+                    *value = expand(value)?;
                 }
-                MountSource::Volume(VolumeUse {
-                    driver: mount.kind.plugin().unwrap_or_default().to_owned(),
-                    no_copy: *no_copy,
-                    labels,
-                    options: expand_all(driver_options)?,
-                    subpath: expand(subpath)?,
-                    ..volume(task, &target, expand(name)?)
-                })
+                if let Some(mark) = &task.extensions.confined
+                    && mark.volumes.contains(&used.name)
+                {
+                    used.labels
+                        .insert(STACK_LABEL.to_owned(), mark.stack.clone());
+                }
+                used.subpath = expand(&used.subpath)?;
+                used.name = expand(&used.name)?;
+                if used.name.is_empty() {
+                    used.name = anonymous_name(&task.id, &target);
+                    used.anonymous = true;
+                }
             }
-        };
+        }
         mounts.push(MountPoint {
             source,
             target,
@@ -91,7 +70,11 @@ pub(crate) fn mounts(
     for target in of_image {
         let target = normal(Path::new(target));
         if !taken.contains(&target) && !taken_by_files.contains(&target) && target.is_absolute() {
-            let source = volume(task, &target, String::new());
+            let source = VolumeUse {
+                name: anonymous_name(&task.id, &target),
+                anonymous: true,
+                ..VolumeUse::default()
+            };
             mounts.push(MountPoint {
                 source: MountSource::Volume(source),
                 target,
@@ -209,19 +192,6 @@ fn normal(path: &Path) -> PathBuf {
     path.components().collect()
 }
 
-fn volume(task: &Task, target: &Path, name: String) -> VolumeUse {
-    let anonymous = name.is_empty();
-    VolumeUse {
-        name: if anonymous {
-            anonymous_name(&task.id, target)
-        } else {
-            name
-        },
-        anonymous,
-        ..VolumeUse::default()
-    }
-}
-
 /// Returns 64 hexadecimal digits, as Docker does. The name is derived from the task and target, so that it never changes.
 pub(super) fn anonymous_name(task: &TaskId, target: &Path) -> String {
     let mut digest = Sha256::new();
@@ -233,7 +203,7 @@ pub(super) fn anonymous_name(task: &TaskId, target: &Path) -> String {
 
 #[cfg(test)]
 mod tests {
-    use shoal_types::spec::Mount;
+    use shoal_types::spec::{Mount, MountKind};
 
     use super::*;
     use crate::task::tests::{node, task};

@@ -8,13 +8,13 @@ use std::{
 use shoal_image::Image;
 use shoal_types::{
     ContainerId,
-    spec::{Bind, MountKind, is_plugin},
+    spec::{MountKind, is_plugin},
     text::error_chain,
 };
 
 use super::request::{NewContainer, VolumesFrom};
 use crate::{
-    blueprint::{ImageUse, MountPoint, MountSource, VolumeUse},
+    blueprint::{MountPoint, MountSource, VolumeUse},
     container::make,
     engine::Engine,
     error::EngineError,
@@ -80,14 +80,14 @@ impl Engine {
         let config = image_config(Some(image));
         let of_image = config.volumes().iter().flatten().map(PathBuf::from);
         let of_image = of_image.filter(|target| target.is_absolute());
-        let anonymous: Vec<PathBuf> = new.volumes.iter().cloned().chain(of_image).collect();
-        for target in anonymous.iter().map(|target| clean_path(target)) {
+        let targets: Vec<PathBuf> = new.volumes.iter().cloned().chain(of_image).collect();
+        for target in targets.iter().map(|target| clean_path(target)) {
             mounts.entry(target.clone()).or_insert_with(|| MountPoint {
                 source: MountSource::Volume(VolumeUse {
                     driver: Some(new.volume_driver.clone())
                         .filter(|driver| is_plugin(driver))
                         .unwrap_or_default(),
-                    ..volume(String::new())
+                    ..anonymous(VolumeUse::default())
                 }),
                 target,
                 read_only: false,
@@ -101,69 +101,33 @@ impl Engine {
 
     fn source(&self, kind: &MountKind) -> Result<MountSource, EngineError> {
         let tools = &self.inner.tools;
-        Ok(match kind {
-            MountKind::Bind(bind) => {
-                let mut bind = Bind {
-                    source: clean_path(&bind.source),
-                    ..bind.clone()
-                };
-                bind.propagation = make::propagation(&bind, &tools.volumes).to_owned();
-                MountSource::Bind(bind)
+        let mut source = MountSource::of(kind);
+        match &mut source {
+            MountSource::Bind(bind) => {
+                bind.source = clean_path(&bind.source);
+                bind.propagation = make::propagation(bind, &tools.volumes).into();
             }
-            MountKind::Tmpfs(tmpfs) => MountSource::Tmpfs(tmpfs.clone()),
-            MountKind::Image { image, subpath } => {
-                let found = tools.images.get(image).map_err(|error| {
+            MountSource::Image(used) => {
+                let found = tools.images.get(&used.image).map_err(|error| {
                     let error = error_chain(&error);
                     EngineError::Invalid(format!("{error}: pull the image before mounting it"))
                 })?;
-                MountSource::Image(ImageUse {
-                    // The name may refer to another image later.
-                    image: found.id.to_string(),
-                    subpath: subpath.clone(),
-                    lower: Vec::new(),
-                })
+                // The name may refer to another image later.
+                used.image = found.id.to_string();
             }
-            MountKind::Volume {
-                name,
-                no_copy,
-                labels,
-                driver_options,
-                subpath,
-            }
-            | MountKind::PluginVolume {
-                name,
-                no_copy,
-                labels,
-                driver_options,
-                subpath,
-                ..
-            } => {
-                let mut volume = volume(name.clone());
-                volume.driver.extend(kind.plugin());
-                volume.subpath.clone_from(subpath);
-                volume.no_copy = *no_copy;
-                volume.labels.extend(labels.clone());
-                volume.options.clone_from(driver_options);
-                MountSource::Volume(volume)
-            }
-        })
+            MountSource::Volume(used) if used.name.is_empty() => *used = anonymous(used.clone()),
+            MountSource::Volume(_) | MountSource::Tmpfs(_) => {}
+        }
+        Ok(source)
     }
 }
 
-/// An empty name creates an anonymous volume.
-fn volume(name: String) -> VolumeUse {
-    if !name.is_empty() {
-        return VolumeUse {
-            name,
-            ..VolumeUse::default()
-        };
-    }
-    VolumeUse {
-        name: ContainerId::from_random(rand::random()).to_string(),
-        anonymous: true,
-        labels: [(ANONYMOUS_LABEL.to_owned(), String::new())].into(),
-        ..VolumeUse::default()
-    }
+/// Makes `used` a new anonymous volume.
+fn anonymous(mut used: VolumeUse) -> VolumeUse {
+    used.name = ContainerId::from_random(rand::random()).to_string();
+    used.anonymous = true;
+    used.labels.entry(ANONYMOUS_LABEL.to_owned()).or_default();
+    used
 }
 
 /// Removes `.`, `..` and extra slashes from a path without reading the file system.

@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use shoal_engine::runtime::is_in_user_namespace;
+use shoal_engine::{Machine, runtime::is_in_user_namespace};
 use shoal_types::{
     extension::NodeDescriptionExtensions,
     format::FeatureLevel,
@@ -38,7 +38,7 @@ pub fn describe(
         },
         resources: NodeResources {
             nano_cpus: u64::try_from(cpus).unwrap_or(1) * 1_000_000_000,
-            memory_bytes: memory_bytes(&fs::read_to_string("/proc/meminfo").unwrap_or_default()),
+            memory_bytes: Machine::read().memory_total,
             generic,
         },
         containers: Vec::new(),
@@ -112,15 +112,6 @@ fn kernel_gap(root: &Path) -> Option<&'static str> {
     (!has_loop).then_some("loop devices")
 }
 
-/// Returns `MemTotal` of proc_meminfo(5) in bytes, or 0 if it is missing.
-fn memory_bytes(meminfo: &str) -> u64 {
-    let line = meminfo
-        .lines()
-        .find_map(|line| line.strip_prefix("MemTotal:"));
-    let kib = line.and_then(|rest| rest.trim().strip_suffix("kB")?.trim().parse::<u64>().ok());
-    kib.unwrap_or(0) * 1024
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -140,11 +131,6 @@ mod tests {
 
     #[test]
     fn memory_is_read_from_meminfo() {
-        assert_eq!(
-            memory_bytes("MemTotal:       24615196 kB\nMemFree: 1 kB\n"),
-            24_615_196 * 1024
-        );
-        assert_eq!(memory_bytes(""), 0);
         let here = describe(BTreeMap::new(), Vec::new());
         assert!(here.resources.memory_bytes > 0 && here.resources.nano_cpus >= 1_000_000_000);
     }

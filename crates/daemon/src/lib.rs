@@ -156,8 +156,8 @@ async fn serve(config: Config, load: Reload, logging: Logging) -> Result<()> {
     for address in addresses {
         listeners.push(address.bind(&config.socket_group, config.tls.as_ref())?);
     }
-    let metrics = listen::bind_metrics(config.metrics_addr)?;
-    let for_tokens = token_listener::bind(config.api_addr)?;
+    let metrics = listen::bind_flag("--metrics-addr", config.metrics_addr, "metrics requests")?;
+    let for_tokens = listen::bind_flag("--api-addr", config.api_addr, "API requests with tokens")?;
     let _pidfile = Pidfile::write(&config.pidfile)?;
     let mut public: Vec<PathBuf> = addresses.iter().filter_map(Address::socket).collect();
     public.push(config.pidfile.clone());

@@ -128,16 +128,19 @@ pub(crate) fn bind_tcp(addresses: impl ToSocketAddrs) -> std::io::Result<TcpList
     TcpListener::from_std(listener)
 }
 
-/// Binds the address of `--metrics-addr`, if there is one.
-pub(crate) fn bind_metrics(address: Option<SocketAddr>) -> Result<Option<TcpListener>> {
+/// Binds the address of `flag`, if there is one.
+pub(crate) fn bind_flag(
+    flag: &str,
+    address: Option<SocketAddr>,
+    purpose: &str,
+) -> Result<Option<TcpListener>> {
     let Some(address) = address else {
         return Ok(None);
     };
     let listener = bind_tcp(address);
-    let listener =
-        listener.with_context(|| format!("failed to listen on --metrics-addr {address}"))?;
+    let listener = listener.with_context(|| format!("failed to listen on {flag} {address}"))?;
     let address = listener.local_addr().unwrap_or(address);
-    info!(%address, "listening for metrics requests");
+    info!(%address, "listening for {purpose}");
     Ok(Some(listener))
 }
 

@@ -6,7 +6,7 @@
 use std::{
     collections::HashMap,
     fmt,
-    net::{IpAddr, Ipv4Addr, SocketAddr},
+    net::{IpAddr, Ipv4Addr},
     sync::Arc,
     time::Duration,
 };
@@ -26,24 +26,13 @@ use shoal_manager::access::issue_api_certificate;
 use shoal_types::{Timestamp, object};
 use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::TlsAcceptor;
-use tracing::{debug, info};
+use tracing::debug;
 
 use crate::api_tls::TlsListener;
 
 /// The maximum number of cached certificates. Clients choose the names.
 const MAX_CERTIFICATES: usize = 64;
 const RENEW_AFTER: Duration = Duration::from_hours(24);
-
-pub(crate) fn bind(address: Option<SocketAddr>) -> Result<Option<TcpListener>> {
-    let Some(address) = address else {
-        return Ok(None);
-    };
-    let listener = crate::listen::bind_tcp(address);
-    let listener = listener.with_context(|| format!("failed to listen on --api-addr {address}"))?;
-    let address = listener.local_addr().unwrap_or(address);
-    info!(%address, "listening for API requests with tokens");
-    Ok(Some(listener))
-}
 
 /// Adds TLS to `listener`. Handshakes fail while the node is not a manager, or the cluster has never had a token.
 pub(crate) fn with_tls(

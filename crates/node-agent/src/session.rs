@@ -190,7 +190,7 @@ impl Session {
 
         let mut heartbeat = beats(period);
         let mut unanswered = 0;
-        // Managers of older releases do not answer heartbeats.
+        // A manager in this process does not answer heartbeats.
         let mut answers = false;
         // The last acknowledgement that was sent to this manager.
         let mut known = Applied::default();

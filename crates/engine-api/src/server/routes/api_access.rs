@@ -2,12 +2,9 @@
 
 use shoal_manager::projects::stacks::is_down;
 
+use super::volume_snapshots::storage;
 use crate::{
-    server::{
-        backend::Backend,
-        body::Json,
-        error::{ApiError, ApiResult},
-    },
+    server::{backend::Backend, body::Json, error::ApiResult},
     wire,
 };
 
@@ -37,9 +34,6 @@ pub(crate) async fn inspect(backend: Backend) -> ApiResult<Json<wire::ApiAccess>
 }
 
 pub(crate) async fn update(backend: Backend, Json(access): Json<wire::ApiAccess>) -> ApiResult<()> {
-    let manager = backend
-        .manager()?
-        .storage()
-        .ok_or_else(ApiError::not_a_manager)?;
+    let manager = storage(&backend)?;
     Ok(manager.set_api_port(access.port).await?)
 }

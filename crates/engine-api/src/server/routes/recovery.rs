@@ -7,7 +7,7 @@ use futures_util::FutureExt as _;
 use shoal_manager::{RecoveryPlan, RecoveryRequest, RecoverySource, State};
 use shoal_types::{NodeId, object::RecoveryFile};
 
-use super::host_paths;
+use super::{host_paths, swarm_volumes::volume_node, volume_snapshots::storage};
 use crate::{
     server::{
         backend::Backend,
@@ -34,10 +34,7 @@ pub(crate) async fn recover(
     query: Query,
     Json(request): Json<wire::RecoveryRequest>,
 ) -> ApiResult<Json<wire::RecoveryPlan>> {
-    let manager = backend
-        .manager()?
-        .storage()
-        .ok_or_else(ApiError::not_a_manager)?;
+    let manager = storage(&backend)?;
     let node = backend.managed_swarm()?.node;
     let file = RecoveryFile::parse(request.recovery_file.0.as_bytes());
     let request = RecoveryRequest {
@@ -58,11 +55,7 @@ pub(crate) async fn recover(
 }
 
 fn show(state: &State, plan: RecoveryPlan) -> wire::RecoveryPlan {
-    let hostname = |id: NodeId| {
-        state
-            .node(&id)
-            .map_or_else(|| id.to_string(), |node| node.description.hostname.clone())
-    };
+    let hostname = |id: NodeId| volume_node(state, id).hostname;
     let volumes = plan.volumes.into_iter().map(|volume| match volume.source {
         Ok((RecoverySource::Backup(backup), node)) => wire::RecoveredVolume {
             name: volume.name,

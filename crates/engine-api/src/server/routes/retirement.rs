@@ -102,10 +102,7 @@ pub(crate) async fn step(
     query: Query,
     Json(request): Json<wire::RetireRequest>,
 ) -> ApiResult<Json<wire::RetirePlan>> {
-    let control = backend
-        .manager()?
-        .storage()
-        .ok_or_else(ApiError::not_a_manager)?;
+    let control = storage(&backend)?;
     let (state, is_dry) = (control.state().await?, query.flag("dryRun"));
     if let Some(plan) = ended(&state, &reference) {
         return Ok(Json(plan));

@@ -4,14 +4,13 @@ use std::sync::Arc;
 
 use futures_util::{future::BoxFuture, stream::BoxStream};
 use shoal_manager::{
-    ClusterUsage, Commits, NoQuorum, ObjectChange, Problems, ServiceHistory, State, StoreStats,
+    ClusterUsage, Commits, NoQuorum, ObjectChange, Problems, State, StoreStats,
     projects::lease::LeaseRequest,
 };
 use shoal_types::{
     NetworkId, NodeId, ServiceId, Timestamp, Version,
     object::{AnyNamed, LeaseId, ListenerSettings, RouterSettings},
     spec::{NetworkSpec, NodeSpec, ServiceSpec},
-    wire::Period,
 };
 use tokio::sync::watch;
 
@@ -63,15 +62,8 @@ pub trait Control: Send + Sync + 'static {
         true
     }
 
-    /// Sets the cluster's time back to the leader's clock.
-    fn reset_clock(&self) -> BoxFuture<'_, ControlResult<()>>;
-
     /// Returns the certificate of the CA of `--api-addr` in PEM. Creates the CA if the cluster has none.
     fn api_authority(&self) -> BoxFuture<'_, ControlResult<String>>;
-    /// Returns the backup requests, if this manager can reach nodes.
-    fn backups(&self) -> Option<shoal_manager::Backups> {
-        None
-    }
     /// Returns the metrics of this manager's Raft log, if it has one.
     fn raft_stats(&self) -> Option<StoreStats> {
         None
@@ -116,17 +108,6 @@ pub trait Control: Send + Sync + 'static {
     }
     /// Adds the sizes of these volumes to later measurements.
     fn view_volumes(&self, _names: Vec<String>) {}
-    /// Searches the logs on all nodes. This works only on the leader.
-    fn search_logs(
-        &self,
-        _query: shoal_types::wire::LogSearch,
-    ) -> BoxFuture<'_, Option<shoal_manager::FoundLogs>> {
-        Box::pin(std::future::ready(None))
-    }
-    /// Collects the history of a service's tasks from their nodes. This works only on the leader.
-    fn service_history(&self, _id: ServiceId, _period: Period) -> BoxFuture<'_, ServiceHistory> {
-        Box::pin(std::future::ready(ServiceHistory::default()))
-    }
 
     fn update_node(
         &self,
@@ -135,22 +116,6 @@ pub trait Control: Send + Sync + 'static {
         spec: NodeSpec,
     ) -> BoxFuture<'_, ControlResult<()>>;
     fn remove_node(&self, id: NodeId, force: bool) -> BoxFuture<'_, ControlResult<()>>;
-
-    /// Starts moving a volume, and the volumes that are used together with it, to the node `to`.
-    fn move_volume(&self, name: String, to: NodeId) -> BoxFuture<'_, ControlResult<()>>;
-    /// Declares the copy on the node `home` to be the current data.
-    fn set_volume_home(&self, name: String, home: NodeId) -> BoxFuture<'_, ControlResult<()>>;
-    /// Gathers the tasks of a split volume on one node, and returns the copies to merge there.
-    fn gather_volume(
-        &self,
-        name: String,
-    ) -> BoxFuture<'_, ControlResult<Vec<shoal_manager::Merge>>>;
-    /// Lets tasks start without the volume's data.
-    fn release_volume(&self, name: String) -> BoxFuture<'_, ControlResult<()>>;
-    fn fail_over_volume(
-        &self,
-        request: shoal_manager::FailoverRequest,
-    ) -> BoxFuture<'_, ControlResult<shoal_manager::FailoverPlan>>;
 
     fn create_network(&self, spec: NetworkSpec) -> BoxFuture<'_, ControlResult<NetworkId>>;
     fn remove_network(&self, id: NetworkId) -> BoxFuture<'_, ControlResult<()>>;
@@ -177,7 +142,7 @@ pub trait Control: Send + Sync + 'static {
             message,
         })))
     }
-    /// Returns the handle for snapshots and restores, if this manager can reach nodes.
+    /// Returns the real manager, for the operations that a test's cluster lacks.
     fn storage(&self) -> Option<shoal_manager::Control> {
         None
     }

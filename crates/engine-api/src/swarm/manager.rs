@@ -8,14 +8,13 @@ use futures_util::{
     stream::{self, BoxStream},
 };
 use shoal_manager::{
-    ClusterUsage, Commits, NoQuorum, Problems, RecvError, ServiceHistory, State, StoreStats,
+    ClusterUsage, Commits, NoQuorum, Problems, RecvError, State, StoreStats,
     projects::lease::LeaseRequest,
 };
 use shoal_types::{
     NetworkId, NodeId, ServiceId, Version,
     object::{AnyNamed, LeaseId, ListenerSettings, RouterSettings},
     spec::{NetworkSpec, NodeSpec, ServiceSpec},
-    wire::Period,
 };
 use tokio::sync::watch;
 use tokio_stream::wrappers::WatchStream;
@@ -73,10 +72,6 @@ impl Control for Manager {
         Self::local_state(self)
     }
 
-    fn backups(&self) -> Option<shoal_manager::Backups> {
-        Some(shoal_manager::Backups::new(self.clone()))
-    }
-
     fn raft_stats(&self) -> Option<StoreStats> {
         Some(Self::raft_stats(self))
     }
@@ -91,10 +86,6 @@ impl Control for Manager {
 
     fn is_caught_up(&self) -> bool {
         Self::is_caught_up(self)
-    }
-
-    fn reset_clock(&self) -> BoxFuture<'_, ControlResult<()>> {
-        Box::pin(Self::reset_clock(self))
     }
 
     fn api_authority(&self) -> BoxFuture<'_, ControlResult<String>> {
@@ -168,17 +159,6 @@ impl Control for Manager {
         Self::usage(self)
     }
 
-    fn search_logs(
-        &self,
-        query: shoal_types::wire::LogSearch,
-    ) -> BoxFuture<'_, Option<shoal_manager::FoundLogs>> {
-        Box::pin(async move { Some(Self::search_logs(self, query).await) })
-    }
-
-    fn service_history(&self, id: ServiceId, period: Period) -> BoxFuture<'_, ServiceHistory> {
-        Self::service_history(self, id, period)
-    }
-
     fn update_node(
         &self,
         id: NodeId,
@@ -190,32 +170,6 @@ impl Control for Manager {
 
     fn remove_node(&self, id: NodeId, force: bool) -> BoxFuture<'_, ControlResult<()>> {
         done(Self::remove_node(self, id, force))
-    }
-
-    fn move_volume(&self, name: String, to: NodeId) -> BoxFuture<'_, ControlResult<()>> {
-        done(async move { Self::move_volume(self, &name, to).await })
-    }
-
-    fn set_volume_home(&self, name: String, home: NodeId) -> BoxFuture<'_, ControlResult<()>> {
-        done(async move { Self::set_volume_home(self, &name, home).await })
-    }
-
-    fn gather_volume(
-        &self,
-        name: String,
-    ) -> BoxFuture<'_, ControlResult<Vec<shoal_manager::Merge>>> {
-        Box::pin(async move { Self::gather_volume(self, &name).await })
-    }
-
-    fn fail_over_volume(
-        &self,
-        request: shoal_manager::FailoverRequest,
-    ) -> BoxFuture<'_, ControlResult<shoal_manager::FailoverPlan>> {
-        Box::pin(Self::fail_over_volume(self, request))
-    }
-
-    fn release_volume(&self, name: String) -> BoxFuture<'_, ControlResult<()>> {
-        done(async move { Self::release_volume(self, &name).await })
     }
 
     fn create_network(&self, spec: NetworkSpec) -> BoxFuture<'_, ControlResult<NetworkId>> {

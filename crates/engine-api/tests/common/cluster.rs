@@ -349,10 +349,6 @@ impl Control for MemoryCluster {
         Arc::new(self.now())
     }
 
-    fn reset_clock(&self) -> BoxFuture<'_, ControlResult<()>> {
-        async { Ok(()) }.boxed()
-    }
-
     fn api_authority(&self) -> BoxFuture<'_, ControlResult<String>> {
         let pem = "-----BEGIN CERTIFICATE-----\nAQID\n-----END CERTIFICATE-----\n";
         async { Ok(pem.to_owned()) }.boxed()
@@ -529,32 +525,6 @@ impl Control for MemoryCluster {
             self.apply(vec![Change::RemoveNode { id }]).map(drop)
         }
         .boxed()
-    }
-
-    fn move_volume(&self, name: String, _: NodeId) -> BoxFuture<'_, ControlResult<()>> {
-        self.release_volume(name)
-    }
-
-    fn set_volume_home(&self, name: String, _: NodeId) -> BoxFuture<'_, ControlResult<()>> {
-        self.release_volume(name)
-    }
-
-    fn gather_volume(&self, _: String) -> BoxFuture<'_, ControlResult<Vec<shoal_manager::Merge>>> {
-        async { Ok(Vec::new()) }.boxed()
-    }
-
-    fn fail_over_volume(
-        &self,
-        request: shoal_manager::FailoverRequest,
-    ) -> BoxFuture<'_, ControlResult<shoal_manager::FailoverPlan>> {
-        let (kind, reference) = (shoal_types::object::Kind::Volume, request.name);
-        async move { Err(ControlError::NotFound { kind, reference }) }.boxed()
-    }
-
-    /// No task of this cluster claims a volume.
-    fn release_volume(&self, reference: String) -> BoxFuture<'_, ControlResult<()>> {
-        let kind = shoal_types::object::Kind::Volume;
-        async move { Err(ControlError::NotFound { kind, reference }) }.boxed()
     }
 
     fn create_network(&self, spec: NetworkSpec) -> BoxFuture<'_, ControlResult<NetworkId>> {

@@ -17,6 +17,7 @@ use shoal_types::{
     wire::backup::{Progress, Target},
 };
 
+use super::volume_snapshots::storage;
 use crate::{
     server::{
         backend::Backend,
@@ -184,8 +185,7 @@ pub(crate) async fn verify(
 }
 
 fn backups(backend: &Backend) -> ApiResult<Backups> {
-    let backups = backend.manager()?.backups();
-    backups.ok_or_else(|| ApiError::not_yet("backups"))
+    storage(backend).map(Backups::new)
 }
 
 fn settings(state: &State, setup: wire::BackupSetup) -> ApiResult<BackupSettings> {

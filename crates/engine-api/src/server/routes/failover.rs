@@ -3,7 +3,7 @@
 use axum::extract::Path;
 use shoal_manager::FailoverRequest;
 
-use super::swarm_volumes::volume_node;
+use super::{swarm_volumes::volume_node, volume_snapshots::storage};
 use crate::{
     server::{backend::Backend, body::Json, error::ApiResult, find, query::Query},
     wire,
@@ -14,7 +14,7 @@ pub(crate) async fn start(
     Path(name): Path<String>,
     query: Query,
 ) -> ApiResult<Json<wire::VolumeFailover>> {
-    let manager = backend.manager()?;
+    let manager = storage(&backend)?;
     let state = manager.basis().await?;
     let home = state.volume(&name).and_then(|volume| volume.body.home);
     let request = FailoverRequest {
@@ -33,7 +33,7 @@ pub(crate) async fn start(
         is_dry_run: query.flag("dryRun"),
     };
 
-    let plan = manager.fail_over_volume(request).await?;
+    let plan = Box::pin(manager.fail_over_volume(request)).await?;
     Ok(Json(wire::VolumeFailover {
         volumes: plan.volumes,
         from: volume_node(&state, plan.from),

@@ -20,6 +20,7 @@ use shoal_types::{
     wire::LogSearch,
 };
 
+use super::volume_snapshots::storage;
 use crate::{
     server::{
         access::auth::{Caller, Permission},
@@ -44,10 +45,9 @@ pub(crate) async fn search(backend: Backend, caller: Caller, query: Query) -> Ap
         Target::Object(Object { kind, name, stack }),
     )?;
 
-    let manager = backend.manager()?;
+    let manager = storage(&backend)?;
     let state = manager.state().await?;
-    let found = manager.search_logs(search.clone()).await;
-    let mut found = found.ok_or_else(ApiError::not_the_leader)?;
+    let mut found = manager.search_logs(search.clone()).await;
     if let Some(services) = found.services.take() {
         check_names(&search, &state, services)?;
     }
@@ -55,8 +55,7 @@ pub(crate) async fn search(backend: Backend, caller: Caller, query: Query) -> Ap
     if let Some(replica) = search.replica
         && !state.tasks().any(|task| is_replica(&search, task))
     {
-        let kept = manager.search_logs(any_line(&search)).await;
-        let mut kept = kept.ok_or_else(ApiError::not_the_leader)?;
+        let mut kept = manager.search_logs(any_line(&search)).await;
         // A line, or a node that does not answer, would come first.
         if matches!(kept.events.recv().await, Some(LogEvent::CaughtUp)) {
             let message = format!(

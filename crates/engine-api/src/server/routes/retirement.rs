@@ -10,7 +10,7 @@ use axum::{
 };
 use http::{Method, Request, StatusCode};
 use shoal_manager::{
-    Control, State,
+    Backups, Control, State,
     retirement::{self, Action, Inventory},
 };
 use shoal_types::{
@@ -203,10 +203,7 @@ async fn inspect(
     node: &Node,
 ) -> ApiResult<(Option<Inventory>, Vec<String>)> {
     let mut losses = Vec::new();
-    let backups = backend
-        .manager()?
-        .backups()
-        .ok_or_else(ApiError::not_a_manager)?;
+    let backups = Backups::new(storage(backend)?);
     if let Some(path) = backups.unshared_directory(node.id).await {
         losses.push(format!("the backups are in {path}, which another node cannot use. Share that directory with all nodes, or change the target"));
     }

@@ -3,7 +3,10 @@
 use axum::{Extension, response::Response};
 use shoal_types::format::FeatureLevel;
 
-use super::swarm_input::{init_request, join_request, settings};
+use super::{
+    swarm_input::{init_request, join_request, settings},
+    volume_snapshots::storage,
+};
 use crate::{
     convert,
     server::{
@@ -187,8 +190,7 @@ pub(crate) async fn update(
 }
 
 pub(crate) async fn reset_clock(backend: Backend) -> ApiResult<()> {
-    let control = backend.manager()?;
-    Ok(control.reset_clock().await?)
+    Ok(Box::pin(storage(&backend)?.reset_clock()).await?)
 }
 
 /// The key is empty if autolock is disabled.

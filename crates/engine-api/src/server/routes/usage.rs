@@ -8,6 +8,7 @@ use shoal_types::{
     wire::Period,
 };
 
+use super::volume_snapshots::storage;
 use crate::{
     server::{
         backend::Backend,
@@ -45,7 +46,7 @@ pub(crate) async fn service_history(
     query: Query,
 ) -> ApiResult<Json<wire::UsageHistory>> {
     let period = period(&query)?;
-    let manager = backend.manager()?;
+    let manager = storage(&backend)?;
     let service = find::service(&manager.local_state(), &id)?.id;
     let collected = manager.service_history(service, period).await;
     Ok(Json(wire::UsageHistory {

@@ -189,11 +189,7 @@ fn show_page(
         Peer::Address(address) => address.ip(),
         _ => Ipv4Addr::UNSPECIFIED.into(),
     };
-    site.respond(
-        request,
-        Client::new(Endpoint::Custom(Arc::new(PageDialer(api.clone())))),
-        client,
-    )
+    site.respond(request, client_of(api.clone(), true), client)
 }
 
 /// The web page at its host name. It serves no route of the API.
@@ -238,42 +234,35 @@ impl RoutedPage {
 
 /// Returns a client with which the daemon reads its own API, as an administrator.
 pub(super) fn local_client(backend: &super::Backend) -> Client {
-    Client::new(Endpoint::Custom(Arc::new(LocalDialer(Api::new(
-        backend.clone(),
-    )))))
+    client_of(Api::new(backend.clone()), false)
 }
 
+fn client_of(api: Api, needs_token: bool) -> Client {
+    Client::new(Endpoint::Custom(Arc::new(LocalDialer { api, needs_token })))
+}
+
+/// Connects a client to the API in memory.
 #[derive(Debug)]
-struct LocalDialer(Api);
+struct LocalDialer {
+    api: Api,
+    /// Requests are authenticated and audited like those of any remote client.
+    needs_token: bool,
+}
 
 impl Dialer for LocalDialer {
     fn dial(&self) -> BoxFuture<'_, io::Result<client::Connection>> {
         let (near, far) = tokio::io::duplex(64 << 10);
-        tokio::spawn(serve_stream(self.0.clone(), far));
+        if self.needs_token {
+            let (api, far) = self.api.for_token_client(Box::new(far));
+            tokio::spawn(serve_stream(api, far));
+        } else {
+            tokio::spawn(serve_stream(self.api.clone(), far));
+        }
         Box::pin(async { Ok(client::Connection::new(near)) })
     }
 }
 
 impl fmt::Display for LocalDialer {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("this manager")
-    }
-}
-
-/// Connects the web page to the API in memory. Its requests are authenticated and audited like those of any client.
-#[derive(Debug)]
-struct PageDialer(Api);
-
-impl Dialer for PageDialer {
-    fn dial(&self) -> BoxFuture<'_, io::Result<client::Connection>> {
-        let (near, far) = tokio::io::duplex(64 << 10);
-        let (api, far) = self.0.for_token_client(Box::new(far));
-        tokio::spawn(serve_stream(api, far));
-        Box::pin(async { Ok(client::Connection::new(near)) })
-    }
-}
-
-impl fmt::Display for PageDialer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("this manager")
     }

@@ -15,6 +15,7 @@ use super::{
         token_client::TokenClient,
     },
     backend::Backend,
+    route::Route,
     router::Router,
     routes, version,
 };
@@ -36,27 +37,20 @@ pub struct Api {
 impl Api {
     /// Creates the API for clients. Requests about the cluster are forwarded to the leader.
     pub fn new(backend: Backend) -> Self {
-        Self::for_origin(&backend, Origin::Client)
+        Self::of(&backend, Origin::Client, routes::table::routes())
     }
 
     /// Creates the API for requests that other managers forward. If a request needs the leader and this node is not the leader,
     /// the request has no effect and fails with 503 and the header `X-Shoal-Not-Leader: 1`.
     pub fn for_managers(backend: Backend) -> Self {
-        Self::for_origin(&backend, Origin::Manager)
+        Self::of(&backend, Origin::Manager, routes::table::routes())
     }
 
     /// Creates the API for `--metrics-addr`. Its clients are not authenticated, so it has only `/metrics` and `/health`.
     pub fn for_metrics(backend: Backend) -> Self {
         let mut routes = routes::table::routes();
         routes.retain(|route| matches!(route.path, "/metrics" | "/health"));
-        Self {
-            router: Router::new(&backend, routes),
-            caller: Caller::new(Origin::Client, Grant::DISCOVER),
-            tokens: None,
-            peer: Peer::Unknown,
-            uses: Arc::default(),
-            site: None,
-        }
+        Self::of(&backend, Origin::Client, routes).with_grant(Grant::DISCOVER)
     }
 
     /// Limits the callers to `grant`, also on the nodes that their requests are forwarded to.
@@ -98,9 +92,9 @@ impl Api {
         self.router.backend()
     }
 
-    fn for_origin(backend: &Backend, origin: Origin) -> Self {
+    fn of(backend: &Backend, origin: Origin, routes: Vec<Route>) -> Self {
         Self {
-            router: Router::new(backend, routes::table::routes()),
+            router: Router::new(backend, routes),
             caller: Caller::new(origin, Grant::ADMIN),
             tokens: None,
             peer: Peer::Unknown,

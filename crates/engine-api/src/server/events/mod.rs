@@ -12,7 +12,7 @@ use axum::response::Response;
 use futures_util::{FutureExt, StreamExt, future, stream};
 use http::{HeaderMap, header};
 use shoal_engine::clock::now;
-use shoal_types::Timestamp;
+use shoal_types::{Timestamp, image::repository_of};
 use tokio::time::{Duration, sleep};
 use tokio_stream::wrappers::BroadcastStream;
 
@@ -27,7 +27,6 @@ use super::{
     error::{ApiError, ApiResult},
     filters::Filters,
     query::Query,
-    routes::images::names::repository,
     stream::response,
     version::ApiVersion,
 };
@@ -195,7 +194,7 @@ fn wanted(filters: &Filters, event: &Event) -> bool {
             let name = actor.attributes.get(name).map_or("", String::as_str);
             [actor.id.as_str(), name]
                 .iter()
-                .any(|image| *image == wanted || repository(image) == wanted)
+                .any(|image| *image == wanted || repository_of(image) == wanted)
         })
 }
 

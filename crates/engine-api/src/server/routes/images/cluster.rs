@@ -12,12 +12,12 @@ use http::{HeaderMap, HeaderName, HeaderValue, Request, StatusCode};
 use shoal_engine::image::Reference;
 use shoal_manager::{State, images};
 use shoal_types::{
-    image::{CopyStatus, digest_of},
+    image::{CopyStatus, digest_of, repository_of},
     spec::{ServiceSpec, TaskSpec},
     text::error_chain,
 };
 
-use super::names::{check_target, familiar, repository, with_tag};
+use super::names::{check_target, familiar, with_tag};
 use crate::{
     convert,
     server::{
@@ -171,7 +171,7 @@ pub(crate) fn describe_image(
     };
     let store = backend.engine.images();
     let is_held = store.resolve_local(image).is_some();
-    let has_tag = repository(name) != name;
+    let has_tag = repository_of(name) != name;
     let tagged = local_name(backend, caller, name).filter(|_| has_tag);
     let tagged = tagged.and_then(|local| store.resolve_local(&local));
     let rebuilt = tagged.filter(|tagged| tagged.descriptor.digest.as_str() != id);

@@ -1,7 +1,7 @@
 //! Lists, inspects, tags and removes this node's images.
 
 pub(super) mod cluster;
-pub(crate) mod names;
+mod names;
 pub(super) mod project_files;
 mod search;
 mod spare_tags;

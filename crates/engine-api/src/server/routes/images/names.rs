@@ -2,6 +2,7 @@
 
 use http::StatusCode;
 use shoal_engine::image::{ParsePlatformError, ParseReferenceError, Platform, Reference};
+use shoal_types::image::repository_of;
 
 use crate::{
     server::{
@@ -69,22 +70,14 @@ pub(super) fn familiar(reference: &str) -> &str {
     name.strip_prefix("library/").unwrap_or(name)
 }
 
-/// Strips the tag and the digest from a reference.
-pub(crate) fn repository(reference: &str) -> &str {
-    let name = reference.split('@').next().unwrap_or_default();
-    let last = name.rfind('/').map_or(0, |slash| slash + 1);
-    let end = name[last..].find(':').map_or(name.len(), |at| last + at);
-    &name[..end]
-}
-
 /// Returns `name:tag`. As in Docker, a non-empty `tag` replaces a tag or digest in `name`.
 pub(super) fn with_tag(name: &str, tag: &str) -> String {
     let last = name.rsplit('/').next().unwrap_or(name);
     match tag {
         "" if last.contains(':') || name.contains('@') => name.to_owned(),
         "" => format!("{name}:latest"),
-        digest if digest.contains(':') => format!("{}@{digest}", repository(name)),
-        tag => format!("{}:{tag}", repository(name)),
+        digest if digest.contains(':') => format!("{}@{digest}", repository_of(name)),
+        tag => format!("{}:{tag}", repository_of(name)),
     }
 }
 
@@ -126,7 +119,7 @@ mod tests {
         assert_eq!(with_tag("a", "sha256:00"), "a@sha256:00");
         assert_eq!(with_tag("h:5000/a:old", "new"), "h:5000/a:new");
         assert_eq!(with_tag("a@sha256:00", "new"), "a:new");
-        assert_eq!(repository("h:5000/a"), "h:5000/a");
-        assert_eq!(repository("h:5000/a:1@sha256:00"), "h:5000/a");
+        assert_eq!(repository_of("h:5000/a"), "h:5000/a");
+        assert_eq!(repository_of("h:5000/a:1@sha256:00"), "h:5000/a");
     }
 }

@@ -4,14 +4,11 @@ use axum::{body::Body, extract::Path, response::Response};
 use http::{HeaderMap, StatusCode};
 use shoal_engine::image::{self, Extent, Platform, PushError, RegistryAuth, RegistryError};
 use shoal_manager::projects::logins;
-use shoal_types::{behavior::ImageTraits, text::error_chain};
+use shoal_types::{behavior::ImageTraits, image::repository_of, text::error_chain};
 
 use super::{
     cluster,
-    names::{
-        check_platform, check_reference, check_target, familiar, platform, repository as name_of,
-        with_tag,
-    },
+    names::{check_platform, check_reference, check_target, familiar, platform, with_tag},
 };
 use crate::{
     convert,
@@ -81,7 +78,7 @@ async fn pull(
             let familiar = familiar(&reference);
             backend
                 .journal
-                .note_image("pull", familiar, name_of(familiar));
+                .note_image("pull", familiar, repository_of(familiar));
         }
         Ok(Vec::new())
     };
@@ -319,7 +316,7 @@ pub(crate) async fn push(
     check_reference(name)?;
     let images = backend.engine.images().clone();
     let auth = credentials(&headers);
-    let is_named = name_of(name) != name;
+    let is_named = repository_of(name) != name;
     let references = if tag.is_empty() && !is_named {
         let tags = images.local_tags(name);
         let tags = tags.map_err(|error| ApiError::bad_request(error.to_string()))?;
@@ -352,7 +349,7 @@ pub(crate) async fn push(
             let familiar = familiar(&reference);
             backend
                 .journal
-                .note_image("push", familiar, name_of(familiar));
+                .note_image("push", familiar, repository_of(familiar));
             last.push(wire::Progress {
                 progress_detail: Some(wire::ProgressDetail::default()),
                 aux: Some(serde_json::json!({

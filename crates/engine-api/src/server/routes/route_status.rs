@@ -9,14 +9,12 @@ use shoal_types::{
     TaskState, Timestamp,
     nat::NEEDS_ENCRYPTION,
     object::{Network, Node, NodeState, Service, is_local_host, kind},
-    spec::Route,
+    spec::{Route, stack_of},
     wire::RouterStatus,
 };
 
 use super::services;
 use crate::wire::{self, CertificateState, RouteState, Time};
-
-pub(super) const STACK_LABEL: &str = "com.docker.stack.namespace";
 
 /// How long before its expiry a certificate from a secret is reported.
 const EXPIRY_WARNING: Duration = Duration::from_hours(14 * 24);
@@ -62,12 +60,9 @@ pub(super) fn route(
         redirect: route.redirect.clone().unwrap_or_default(),
         service_id: service.id.to_string(),
         service: service.spec.name.clone(),
-        stack: service
-            .spec
-            .labels
-            .get(STACK_LABEL)
-            .cloned()
-            .unwrap_or_default(),
+        stack: stack_of(&service.spec.labels)
+            .unwrap_or_default()
+            .to_owned(),
         state: if !has_routers || !has_certificate || lacks_tasks || lacks_auth {
             RouteState::Waiting
         } else if is_asleep {

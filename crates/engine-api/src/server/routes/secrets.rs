@@ -7,6 +7,7 @@ use shoal_types::{
     object::{
         DEPLOYMENT_LABEL, File, HOLDER_LABEL, Kind, Named, NamedKind, is_deployment_config, kind,
     },
+    spec::stack_of,
 };
 
 use super::named::{self, Resource};
@@ -163,8 +164,7 @@ pub(super) fn require_admin(caller: &Caller, action: &str) -> ApiResult<()> {
 
 /// Returns whether both sets of labels name the same stack.
 pub(super) fn is_same_stack(old: &wire::Map, new: &wire::Map) -> bool {
-    const STACK: &str = "com.docker.stack.namespace";
-    old.contains_key(STACK) && old.get(STACK) == new.get(STACK)
+    stack_of(old).is_some() && stack_of(old) == stack_of(new)
 }
 
 #[cfg(test)]

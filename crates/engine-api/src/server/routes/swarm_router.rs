@@ -8,12 +8,12 @@ use axum::{
 };
 use http::{StatusCode, header};
 use shoal_engine::clock::now;
-use shoal_types::object::{AcmeSettings, ListenerSettings, RouterSettings, kind};
-
-use super::{
-    route_labels,
-    route_status::{self, STACK_LABEL},
+use shoal_types::{
+    object::{AcmeSettings, ListenerSettings, RouterSettings, kind},
+    spec::stack_of,
 };
+
+use super::{route_labels, route_status};
 use crate::{
     convert,
     server::{
@@ -35,13 +35,13 @@ pub(crate) async fn routes(
     let filters = query.filters(&["host", "service", "stack"])?;
     let state = manager.state().await?;
     let wanted = state.routes().filter(|(service, route)| {
-        let stack = service.spec.labels.get(STACK_LABEL);
+        let stack = stack_of(&service.spec.labels);
         caller.sees(&service.spec.labels)
             && filters.any("host", |host| host.eq_ignore_ascii_case(&route.host))
             && filters.any("service", |name| {
                 name == service.spec.name || name == service.id.as_str()
             })
-            && filters.exact("stack", stack.map_or("", String::as_str))
+            && filters.exact("stack", stack.unwrap_or_default())
     });
     let (certificates, now) = (route_status::OwnCertificates::of(&state), now());
     let routes = wanted
@@ -181,9 +181,7 @@ fn settings(spec: wire::RouterSpec) -> RouterSettings {
 }
 
 fn listener_spec(settings: &ListenerSettings) -> wire::ListenerSpec {
-    let nanos = |timeout: Option<Duration>| {
-        i64::try_from(timeout.unwrap_or_default().as_nanos()).unwrap_or(i64::MAX)
-    };
+    let nanos = |timeout: Option<Duration>| timeout.map_or(0, convert::nanos);
     wire::ListenerSpec {
         health_path: settings.health_path.clone(),
         default_cert: settings.default_cert.clone(),

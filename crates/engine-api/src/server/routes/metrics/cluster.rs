@@ -6,16 +6,14 @@ use shoal_manager::{Problem, ProblemKind, State, StoreStats};
 use shoal_types::{
     TaskState, Timestamp,
     object::{NodeState, RunOutcome, Service, kind},
+    spec::stack_of,
 };
 
 use super::text::{
     Exposition,
     Kind::{Counter, Gauge},
 };
-use crate::{
-    server::routes::{route_status::STACK_LABEL, services},
-    swarm::ActiveSwarm,
-};
+use crate::{server::routes::services, swarm::ActiveSwarm};
 
 pub(super) fn write(swarm: &ActiveSwarm, out: &mut Exposition) {
     let Some(control) = &swarm.control else {
@@ -188,10 +186,10 @@ fn certificates(state: &State, out: &mut Exposition) {
 }
 
 fn service_labels(service: &Service) -> [(&str, &str); 2] {
-    let stack = service.spec.labels.get(STACK_LABEL);
+    let stack = stack_of(&service.spec.labels);
     [
         ("service", service.spec.name.as_str()),
-        ("stack", stack.map_or("", String::as_str)),
+        ("stack", stack.unwrap_or_default()),
     ]
 }
 

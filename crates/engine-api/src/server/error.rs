@@ -33,6 +33,10 @@ pub(crate) struct NotLeader;
 
 pub(crate) type ApiResult<T> = Result<T, ApiError>;
 
+pub(crate) fn invalid(field: &str, problem: impl std::fmt::Display) -> ApiError {
+    ApiError::bad_request(format!("invalid {field}: {problem}")).with_field(field)
+}
+
 impl ApiError {
     pub(crate) fn new(status: StatusCode, message: impl Into<String>) -> Self {
         Self {

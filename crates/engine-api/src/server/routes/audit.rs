@@ -7,7 +7,7 @@ use crate::{
     server::{
         backend::Backend,
         body::Json,
-        error::{ApiError, ApiResult},
+        error::{ApiError, ApiResult, invalid},
         query::Query,
     },
     wire::AuditEntry,
@@ -25,10 +25,8 @@ pub(crate) async fn list(backend: Backend, query: Query) -> ApiResult<Json<Vec<A
             .ok()
             .filter(|tail| (1..=MAX_TAIL).contains(tail)),
     };
-    let tail = tail.ok_or_else(|| {
-        let message = format!("invalid tail: expected a number from 1 to {MAX_TAIL}");
-        ApiError::bad_request(message).with_field("tail")
-    })?;
+    let tail =
+        tail.ok_or_else(|| invalid("tail", format!("expected a number from 1 to {MAX_TAIL}")))?;
     let Some(log) = backend.audit_log.clone() else {
         return Ok(Json(Vec::new()));
     };

@@ -18,7 +18,7 @@ use crate::{
         access::auth::Caller,
         backend::Backend,
         body::Json,
-        error::{ApiError, ApiResult},
+        error::{ApiError, ApiResult, invalid},
     },
     wire,
 };
@@ -33,8 +33,8 @@ pub(crate) async fn check(
     body: Json<wire::ChecksRequest>,
 ) -> ApiResult<Json<wire::Checks>> {
     if body.0.learn && !body.0.accept.is_empty() {
-        let message = "invalid Accept: with Learn, use POST /swarm/stacks/{name}/acceptance";
-        return Err(ApiError::bad_request(message).with_field("Accept"));
+        let problem = "with Learn, use POST /swarm/stacks/{name}/acceptance";
+        return Err(invalid("Accept", problem));
     }
     accept(backend, caller, stack, body).await
 }
@@ -59,10 +59,7 @@ pub(crate) async fn accept(
         .fold(depends_on.len(), usize::max);
     for (field, length) in [("Accept", accept.len()), ("DependsOn", dependencies)] {
         if length > MAX_ENTRIES {
-            return Err(ApiError::bad_request(format!(
-                "invalid {field}: use at most {MAX_ENTRIES} entries"
-            ))
-            .with_field(field));
+            return Err(invalid(field, format!("use at most {MAX_ENTRIES} entries")));
         }
     }
 

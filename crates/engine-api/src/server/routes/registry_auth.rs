@@ -16,7 +16,7 @@ use crate::{
         access::auth::Caller,
         backend::Backend,
         body::{Json, registry_auth},
-        error::{ApiError, ApiResult},
+        error::{ApiError, ApiResult, invalid},
         find,
         query::Query,
     },
@@ -104,14 +104,10 @@ pub(super) async fn log_in(
     Path((stack, registry)): Path<(String, String)>,
     headers: HeaderMap,
 ) -> ApiResult<()> {
-    check_stack_name(&stack).map_err(|error| {
-        ApiError::bad_request(format!("invalid name: {error}")).with_field("name")
-    })?;
+    check_stack_name(&stack).map_err(|error| invalid("name", error))?;
     if logins::registry_of(&format!("{registry}/image")).as_ref() != Some(&registry) {
-        return Err(ApiError::bad_request(
-            "invalid registry: pass a host such as registry.example.com or docker.io",
-        )
-        .with_field("registry"));
+        let problem = "pass a host such as registry.example.com or docker.io";
+        return Err(invalid("registry", problem));
     }
     let (auth, has_login) = read(&headers)?;
     if !has_login || auth.len() > MAX_LOGIN {

@@ -18,7 +18,7 @@ use crate::{
         access::auth::Caller,
         backend::Backend,
         body::Json,
-        error::{ApiError, ApiResult},
+        error::{ApiError, ApiResult, invalid},
         query::Query,
     },
     wire,
@@ -150,17 +150,13 @@ fn provider(mut spec: wire::ProviderSpec) -> ApiResult<Provider> {
         ("GroupsClaim", &spec.groups_claim),
     ] {
         if !(1..=MAX_SETTING).contains(&text.len()) || text.contains(char::is_control) {
-            return Err(ApiError::bad_request(format!(
-                "invalid {field}: expected one line of 1 to {MAX_SETTING} bytes"
-            ))
-            .with_field(field));
+            let problem = format!("expected one line of 1 to {MAX_SETTING} bytes");
+            return Err(invalid(field, problem));
         }
     }
     if spec.roots.len() > MAX_ROOTS || spec.roots.contains("PRIVATE KEY") {
-        return Err(ApiError::bad_request(
-            "invalid Roots: expected at most 64 KiB of certificates, without a key",
-        )
-        .with_field("Roots"));
+        let problem = "expected at most 64 KiB of certificates, without a key";
+        return Err(invalid("Roots", problem));
     }
 
     Ok(Provider {

@@ -12,7 +12,7 @@ use shoal_manager::{
 use tokio::sync::Semaphore;
 
 use self::{
-    request::{check_count, invalid, settings},
+    request::{check_count, settings},
     response::{show, show_report},
 };
 use super::{
@@ -24,7 +24,7 @@ use crate::{
         access::{auth::Caller, redact},
         backend::Backend,
         body::Json,
-        error::{ApiError, ApiResult},
+        error::{ApiError, ApiResult, invalid},
         query::Query,
     },
     wire,

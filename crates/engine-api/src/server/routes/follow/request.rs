@@ -17,7 +17,7 @@ use shoal_types::{
 
 use crate::{
     server::{
-        error::{ApiError, ApiResult},
+        error::{ApiResult, invalid},
         routes::deployments::check_text,
     },
     wire,
@@ -27,10 +27,6 @@ use crate::{
 const MAX_VALUES: usize = 64;
 /// The most bytes of a key or password.
 const MAX_SECRET: usize = 16 << 10;
-
-pub(super) fn invalid(field: &str, problem: impl std::fmt::Display) -> ApiError {
-    ApiError::bad_request(format!("invalid {field}: {problem}")).with_field(field)
-}
 
 pub(super) fn check_count(field: &str, values: &[String]) -> ApiResult<()> {
     if values.len() > MAX_VALUES {

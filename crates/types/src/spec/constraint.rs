@@ -2,6 +2,8 @@
 
 use std::{net::IpAddr, ops::Bound};
 
+use ipnet::IpNet;
+
 use crate::object::Node;
 
 /// One condition on a node.
@@ -164,20 +166,11 @@ impl Constraint {
         let (Ok(net), Ok(prefix)) = (net.parse::<IpAddr>(), prefix.parse::<u32>()) else {
             return false;
         };
-        let inside = match (net, addr) {
-            (IpAddr::V4(net), IpAddr::V4(addr)) if prefix <= 32 => {
-                (u64::from(u32::from(net) ^ u32::from(addr)) >> (32 - prefix)) == 0
-            }
-            (IpAddr::V6(net), IpAddr::V6(addr)) if prefix <= 128 => {
-                (u128::from(net) ^ u128::from(addr))
-                    .checked_shr(128 - prefix)
-                    .unwrap_or(0)
-                    == 0
-            }
-            (IpAddr::V4(_), IpAddr::V6(_)) | (IpAddr::V6(_), IpAddr::V4(_)) => false,
-            _prefix_too_long => return false,
-        };
-        inside == self.equal
+        if net.is_ipv4() != addr.is_ipv4() {
+            return !self.equal;
+        }
+        let net = u8::try_from(prefix).map(|prefix| IpNet::new(net, prefix));
+        matches!(net, Ok(Ok(net)) if net.contains(&addr) == self.equal)
     }
 }
 

@@ -42,8 +42,8 @@ pub(super) fn become_program(
         })?;
     }
     process::restore_signals();
-    let error = process::execve(&c_path, &args, &env);
-    let failure = exec_failure(&path, &error);
+    let Err(errno) = nix::unistd::execve(&c_path, &args, &env);
+    let failure = exec_failure(&path, &io::Error::from(errno));
     if plan.init {
         // This is not the container's first process, so report the failure here and let init
         // forward the exit code.

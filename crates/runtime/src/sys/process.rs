@@ -4,10 +4,11 @@ use std::ffi::CString;
 use std::io;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, FromRawFd, OwnedFd, RawFd};
 
+use nix::fcntl::AtFlags;
 use nix::sys::signal::{SigSet, SigmaskHow, sigprocmask};
 use rustix::process::{
-    DumpableBehavior, Signal, WaitId, WaitIdOptions, pidfd_send_signal, set_dumpable_behavior,
-    waitid,
+    DumpableBehavior, Gid, Signal, Uid, WaitId, WaitIdOptions, pidfd_send_signal,
+    set_dumpable_behavior, waitid,
 };
 use rustix::thread::{self, CapabilitySet};
 
@@ -279,17 +280,16 @@ pub(crate) fn load_seccomp(program: &[u64], flags: u32) -> io::Result<()> {
 
 /// Sets the supplementary groups, then the group, then the user: the only order that works for a non-root user.
 pub(crate) fn set_ids(uid: u32, gid: u32, groups: &[u32]) -> io::Result<()> {
-    // SAFETY: `groups` is a valid array of `len` gids. The raw calls act on this only thread.
-    unsafe {
-        check(libc::syscall(
-            libc::SYS_setgroups,
-            groups.len(),
-            groups.as_ptr(),
-        ))?;
-        check(libc::syscall(libc::SYS_setresgid, gid, gid, gid))?;
-        check(libc::syscall(libc::SYS_setresuid, uid, uid, uid))?;
-    }
-    Ok(())
+    let (uid, gid) = (Uid::from_raw_unchecked(uid), Gid::from_raw_unchecked(gid));
+    let groups: Vec<Gid> = groups
+        .iter()
+        .copied()
+        .map(Gid::from_raw_unchecked)
+        .collect();
+    // These calls act on this only thread.
+    thread::set_thread_groups(&groups)?;
+    thread::set_thread_res_gid(gid, gid, gid)?;
+    Ok(thread::set_thread_res_uid(uid, uid, uid)?)
 }
 
 /// Sets the owner of the files that this thread creates (setfsuid(2)), and keeps the capabilities that this would drop.
@@ -448,33 +448,8 @@ pub(crate) fn set_domainname(name: &str) -> io::Result<()> {
     check(unsafe { libc::setdomainname(name.as_ptr().cast(), name.len()) }).map(drop)
 }
 
-/// Pointers to strings, ended by NULL, as the exec family takes them.
-fn pointers(strings: &[CString]) -> Vec<*const libc::c_char> {
-    let pointers = strings.iter().map(|text| text.as_ptr());
-    pointers.chain([std::ptr::null()]).collect()
-}
-
 /// Executes an open file (execveat(2)). Returns only when it failed.
 pub(crate) fn execute(file: BorrowedFd<'_>, args: &[CString], env: &[CString]) -> io::Error {
-    let (args, env) = (pointers(args), pointers(env));
-    // SAFETY: both arrays are NULL-terminated and point to NUL-terminated strings that outlive the call.
-    unsafe {
-        libc::syscall(
-            libc::SYS_execveat,
-            file.as_raw_fd(),
-            c"".as_ptr(),
-            args.as_ptr(),
-            env.as_ptr(),
-            libc::AT_EMPTY_PATH,
-        )
-    };
-    io::Error::last_os_error()
-}
-
-/// execve(2). Returns only when it failed.
-pub(crate) fn execve(path: &CString, args: &[CString], env: &[CString]) -> io::Error {
-    let (args, env) = (pointers(args), pointers(env));
-    // SAFETY: both arrays are NULL-terminated and point to NUL-terminated strings that outlive the call.
-    unsafe { libc::execve(path.as_ptr(), args.as_ptr(), env.as_ptr()) };
-    io::Error::last_os_error()
+    let Err(errno) = nix::unistd::execveat(file, c"", args, env, AtFlags::AT_EMPTY_PATH);
+    errno.into()
 }

@@ -96,7 +96,8 @@ pub(super) fn names(plan: &Plan) -> Result<(), ChildFailure> {
         nix::unistd::sethostname(name).context(format_args!("set hostname {name:?}"))?;
     }
     if let Some(name) = &plan.domainname {
-        process::set_domainname(name).context(format_args!("set domain name {name:?}"))?;
+        rustix::system::setdomainname(name.as_bytes())
+            .context(format_args!("set domain name {name:?}"))?;
     }
     Ok(())
 }

@@ -5,6 +5,7 @@ use std::io;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 
 use rustix::fs::{Mode, OFlags};
+use rustix::pty::{OpenptFlags, ioctl_tiocgptpeer, ptsname, unlockpt};
 
 use super::failure::{ChildFailure, Context};
 use super::rootfs;
@@ -54,8 +55,10 @@ fn become_terminal(master: BorrowedFd<'_>, size: Option<TerminalSize>) -> io::Re
 
 /// Opens the terminal behind a master as this process's controlling terminal.
 fn open_controlling(master: BorrowedFd<'_>, size: Option<TerminalSize>) -> io::Result<OwnedFd> {
-    let own = terminal::open_peer(master)?;
-    terminal::control(own.as_fd())?;
+    unlockpt(master)?;
+    let flags = OpenptFlags::RDWR | OpenptFlags::NOCTTY | OpenptFlags::CLOEXEC;
+    let own = ioctl_tiocgptpeer(master, flags)?;
+    rustix::process::ioctl_tiocsctty(&own)?;
     if let Some(size) = size {
         terminal::set_size(master, size)?;
     }
@@ -63,7 +66,7 @@ fn open_controlling(master: BorrowedFd<'_>, size: Option<TerminalSize>) -> io::R
 }
 
 fn name_of(master: BorrowedFd<'_>) -> io::Result<String> {
-    Ok(format!("/dev/pts/{}", terminal::number(master)?))
+    Ok(ptsname(master, Vec::new())?.to_string_lossy().into_owned())
 }
 
 /// Creates a terminal as the standard streams of an additional process in the container.

@@ -442,12 +442,6 @@ pub(crate) fn loopback_up() -> io::Result<()> {
     }
 }
 
-/// Sets the NIS domain name of the current UTS namespace.
-pub(crate) fn set_domainname(name: &str) -> io::Result<()> {
-    // SAFETY: the pointer and the length are those of `name`.
-    check(unsafe { libc::setdomainname(name.as_ptr().cast(), name.len()) }).map(drop)
-}
-
 /// Executes an open file (execveat(2)). Returns only when it failed.
 pub(crate) fn execute(file: BorrowedFd<'_>, args: &[CString], env: &[CString]) -> io::Error {
     let Err(errno) = nix::unistd::execveat(file, c"", args, env, AtFlags::AT_EMPTY_PATH);

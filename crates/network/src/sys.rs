@@ -5,7 +5,7 @@ use std::{
     fs::{self, File, OpenOptions},
     io::{self, Write},
     net::{SocketAddr, UdpSocket},
-    os::fd::{AsFd, AsRawFd, BorrowedFd, FromRawFd, OwnedFd},
+    os::fd::{AsRawFd, BorrowedFd, FromRawFd, OwnedFd},
     path::Path,
     thread,
 };
@@ -20,6 +20,7 @@ use nix::{
         statfs::fstatfs,
     },
 };
+use rustix::net::sockopt::{self, Ipv4PathMtuDiscovery, Ipv6PathMtuDiscovery};
 
 /// Magic number of nsfs, the file system of namespace handles (linux/magic.h).
 const NSFS_MAGIC: i64 = 0x6e73_6673;
@@ -156,8 +157,17 @@ pub(crate) fn belongs_to_initial_user_namespace(namespace: BorrowedFd<'_>) -> bo
 /// Enables the kernel's error messages (`NETLINK_EXT_ACK`), and stops it from echoing the request with each error
 /// (`NETLINK_CAP_ACK`); see netlink(7). Both options are optional, so older kernels work too.
 pub(crate) fn enable_netlink_errors(socket: &OwnedFd) {
+    let enabled: libc::c_int = 1;
+    let length = libc::socklen_t::try_from(size_of_val(&enabled)).expect("four bytes");
+    let (fd, value) = (
+        socket.as_raw_fd(),
+        (&raw const enabled).cast::<libc::c_void>(),
+    );
     for option in [libc::NETLINK_EXT_ACK, libc::NETLINK_CAP_ACK] {
-        let _ = set_option(socket.as_fd(), libc::SOL_NETLINK, option, 1);
+        #[expect(unsafe_code, reason = "neither nix nor rustix wraps these options")]
+        // SAFETY: the descriptor is open for the whole call, and the pointer and the length
+        // describe `enabled`, which outlives it; the kernel only reads from it.
+        let _ = unsafe { libc::setsockopt(fd, libc::SOL_NETLINK, option, value, length) };
     }
 }
 
@@ -166,20 +176,11 @@ pub(crate) fn enable_netlink_errors(socket: &OwnedFd) {
 pub(crate) fn path_probe(local: SocketAddr) -> io::Result<UdpSocket> {
     let socket = UdpSocket::bind(local)?;
     socket.set_nonblocking(true)?;
-    let (level, option, probe) = if local.is_ipv4() {
-        (
-            libc::IPPROTO_IP,
-            libc::IP_MTU_DISCOVER,
-            libc::IP_PMTUDISC_PROBE,
-        )
+    if local.is_ipv4() {
+        sockopt::set_ip_mtu_discover(&socket, Ipv4PathMtuDiscovery::PROBE)?;
     } else {
-        (
-            libc::IPPROTO_IPV6,
-            libc::IPV6_MTU_DISCOVER,
-            libc::IPV6_PMTUDISC_PROBE,
-        )
-    };
-    set_option(socket.as_fd(), level, option, probe)?;
+        sockopt::set_ipv6_mtu_discover(&socket, Ipv6PathMtuDiscovery::PROBE)?;
+    }
     Ok(socket)
 }
 
@@ -208,52 +209,11 @@ pub(crate) fn frames(ethertype: u16, interface: u32) -> io::Result<OwnedFd> {
 
 /// Returns the kernel's current path MTU to the peer of `socket`.
 pub(crate) fn path_mtu(socket: &UdpSocket) -> io::Result<u32> {
-    let (level, option) = if socket.local_addr()?.is_ipv4() {
-        (libc::IPPROTO_IP, libc::IP_MTU)
+    if socket.local_addr()?.is_ipv4() {
+        Ok(sockopt::ip_mtu(socket)?)
     } else {
-        (libc::IPPROTO_IPV6, libc::IPV6_MTU)
-    };
-    let mut known: libc::c_int = 0;
-    let mut length = libc::socklen_t::try_from(size_of_val(&known)).expect("four bytes");
-    #[expect(unsafe_code, reason = "nix has this option of IPv4 alone")]
-    // SAFETY: the descriptor is open for the whole call; the pointers are to `known` and to its size, which
-    // outlive it, and the kernel writes no more than that size says.
-    let result = unsafe {
-        libc::getsockopt(
-            socket.as_raw_fd(),
-            level,
-            option,
-            (&raw mut known).cast(),
-            &raw mut length,
-        )
-    };
-    Errno::result(result)?;
-    u32::try_from(known).map_err(io::Error::other)
-}
-
-fn set_option(
-    socket: BorrowedFd<'_>,
-    level: libc::c_int,
-    option: libc::c_int,
-    value: libc::c_int,
-) -> io::Result<()> {
-    #[expect(
-        unsafe_code,
-        reason = "no safe wrapper for these socket options exists in nix"
-    )]
-    // SAFETY: the descriptor is open for the whole call, and the pointer and the length
-    // describe `value`, which outlives it; the kernel only reads from it.
-    let result = unsafe {
-        libc::setsockopt(
-            socket.as_raw_fd(),
-            level,
-            option,
-            (&raw const value).cast(),
-            libc::socklen_t::try_from(size_of_val(&value)).expect("four bytes"),
-        )
-    };
-    Errno::result(result)?;
-    Ok(())
+        Ok(sockopt::ipv6_mtu(socket)?)
+    }
 }
 
 fn sysctl_path(name: &str) -> String {

@@ -1,7 +1,7 @@
 //! Runs the caller's lifecycle hooks, with the container's state on their standard input.
 
 use std::fs::File;
-use std::io::{self, Read, Seek, Write};
+use std::io::{self, Seek, Write};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus, Stdio};
@@ -75,31 +75,43 @@ pub(crate) fn run(name: &'static str, hooks: &[Hook], state: &str) -> Result<(),
 }
 
 fn run_one(name: &'static str, hook: &Hook, state: &str) -> Result<(), HookError> {
-    let reason = match execute(hook, state) {
+    let args = hook.args().as_deref().unwrap_or_default();
+    let env = hook.env().iter().flatten();
+    let env = env.map(|entry| entry.split_once('=').unwrap_or((entry, "")));
+    let seconds = hook.timeout().map(i64::unsigned_abs);
+    let reason = match execute(hook.path(), args, env, seconds, state) {
         Ok((Some(status), _)) if status.success() => return Ok(()),
-        Ok((Some(status), stderr)) => HookFailure::Failed(status, stderr.trim_end().to_owned()),
-        Ok((None, _)) => HookFailure::TimedOut(hook.timeout().unwrap_or_default().unsigned_abs()),
+        Ok((Some(status), errors)) => {
+            // Output that is not UTF-8 is left out of the message.
+            let stderr = io::read_to_string(errors).unwrap_or_default();
+            HookFailure::Failed(status, stderr.trim_end().to_owned())
+        }
+        Ok((None, _)) => HookFailure::TimedOut(seconds.unwrap_or_default()),
         Err(error) => HookFailure::Run(error),
     };
     let path = hook.path().clone();
     Err(HookError { name, path, reason })
 }
 
-/// Runs a hook until it exits. The status is `None` if it timed out and was killed.
-fn execute(hook: &Hook, state: &str) -> io::Result<(Option<ExitStatus>, String)> {
+/// Runs a hook until it exits, and returns its status and standard error. The status is `None` if it timed out and was killed.
+pub(crate) fn execute<'a>(
+    path: &Path,
+    args: &[String],
+    env: impl Iterator<Item = (&'a str, &'a str)>,
+    seconds: Option<u64>,
+    state: &str,
+) -> io::Result<(Option<ExitStatus>, File)> {
     let file = |name| rustix::fs::memfd_create(name, MemfdFlags::CLOEXEC).map(File::from);
     // Files instead of pipes, so that a hook that reads nothing or writes a lot cannot cause
     // blocking.
     let (mut input, mut errors) = (file("state")?, file("errors")?);
     input.write_all(state.as_bytes())?;
     input.rewind()?;
-    let mut command = Command::new(hook.path());
-    if let Some((first, rest)) = hook.args().as_deref().and_then(<[String]>::split_first) {
+    let mut command = Command::new(path);
+    if let Some((first, rest)) = args.split_first() {
         command.arg0(first).args(rest);
     }
     // A hook has the environment that the spec gives it, and no other.
-    let env = hook.env().iter().flatten();
-    let env = env.map(|entry| entry.split_once('=').unwrap_or((entry, "")));
     let mut child = command
         .env_clear()
         .envs(env)
@@ -107,7 +119,6 @@ fn execute(hook: &Hook, state: &str) -> io::Result<(Option<ExitStatus>, String)>
         .stdout(Stdio::null())
         .stderr(Stdio::from(errors.try_clone()?))
         .spawn()?;
-    let seconds = hook.timeout().map(i64::unsigned_abs);
     let deadline = seconds.map(|seconds| Instant::now() + Duration::from_secs(seconds));
     let status = match deadline {
         None => Some(child.wait()?),
@@ -123,11 +134,8 @@ fn execute(hook: &Hook, state: &str) -> io::Result<(Option<ExitStatus>, String)>
             std::thread::sleep(INTERVAL);
         },
     };
-    let mut stderr = String::new();
     errors.rewind()?;
-    // Output that is not UTF-8 is left out of the message.
-    let _ = errors.read_to_string(&mut stderr);
-    Ok((status, stderr))
+    Ok((status, errors))
 }
 
 #[cfg(test)]

@@ -255,10 +255,7 @@ pub(crate) async fn remove_all(directory: &Path) -> io::Result<()> {
         // A process that is stuck in the kernel must not block the removal.
         let _ = timeout(TIMEOUT, peer.channel.closed()).await;
     }
-    match fs::remove_dir_all(directory) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        removed => removed,
-    }
+    shoal_fs::remove_tree(directory)
 }
 
 impl Peer {

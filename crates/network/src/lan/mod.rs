@@ -101,10 +101,7 @@ impl Lans {
             sys::unpin(&self.directory.join(id)).map_err(failed)?;
         }
         if needed.is_empty() && (is_first || !unneeded.is_empty()) {
-            match fs::remove_dir_all(&self.directory) {
-                Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(failed(error)),
-                _ => {}
-            }
+            shoal_fs::remove_tree(&self.directory).map_err(failed)?;
         }
         self.markers = Some(needed);
         Ok(())

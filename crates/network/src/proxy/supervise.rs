@@ -121,10 +121,7 @@ pub(super) async fn kill_all(directory: &Path) -> io::Result<()> {
             let _ = timeout(REPLY_TIMEOUT, process.channel.closed()).await;
         }
     }
-    match fs::remove_dir_all(directory) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        removed => removed,
-    }
+    shoal_fs::remove_tree(directory)
 }
 
 /// Connects to the running processes, and removes the control sockets of those that have exited.

@@ -84,11 +84,7 @@ async fn relay(client: &mut TcpStream, target: SocketAddr) -> io::Result<()> {
 
 /// Makes closing the stream send a reset, so that the peer cannot mistake a failure for the end of the data.
 fn reset(stream: &TcpStream) {
-    let linger = libc::linger {
-        l_onoff: 1,
-        l_linger: 0,
-    };
-    let _ = setsockopt(stream, sockopt::Linger, &linger);
+    let _ = stream.set_zero_linger();
 }
 
 #[cfg(test)]

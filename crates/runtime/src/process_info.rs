@@ -40,7 +40,7 @@ fn stat(pid: u32) -> Option<String> {
     Some(String::from_utf8_lossy(&line[..length]).into_owned())
 }
 
-fn field<T: std::str::FromStr>(stat: &str, number: usize) -> Option<T> {
+pub(crate) fn field<T: std::str::FromStr>(stat: &str, number: usize) -> Option<T> {
     // The name, field 2, is in parentheses and may contain anything, parentheses and spaces too.
     let (_, fields) = stat.rsplit_once(") ")?;
     let mut fields = fields.split_ascii_whitespace();
@@ -60,16 +60,19 @@ pub(crate) fn process_of(pid: u32, started: u64, boot: &str) -> io::Result<Optio
     if boot != boot_id() {
         return Ok(None);
     }
+    // Check the start time after opening the pidfd, so that a reused PID is detected.
+    Ok(open(pid)?.filter(|_| start_time(pid) == Some(started)))
+}
+
+/// Opens a pidfd, unless no process has this PID.
+pub(crate) fn open(pid: u32) -> io::Result<Option<OwnedFd>> {
     let Some(number) = i32::try_from(pid).ok().and_then(Pid::from_raw) else {
         return Ok(None);
     };
-    let pidfd = match pidfd_open(number, PidfdFlags::empty()) {
-        Ok(pidfd) => pidfd,
-        Err(rustix::io::Errno::SRCH) => return Ok(None),
-        Err(error) => return Err(error.into()),
-    };
-    // Check the start time after opening the pidfd, so that a reused PID is detected.
-    Ok((start_time(pid) == Some(started)).then_some(pidfd))
+    match pidfd_open(number, PidfdFlags::empty()) {
+        Err(rustix::io::Errno::SRCH) => Ok(None),
+        opened => Ok(Some(opened?)),
+    }
 }
 
 /// Returns the exit status of a process that is not a child of this one. Kernels before 6.15 discard the status when the

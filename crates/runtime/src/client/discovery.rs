@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use nix::fcntl::{FcntlArg, fcntl};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
-use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
+use rustix::process::{Signal, pidfd_send_signal};
 
 use crate::paths::Paths;
 use crate::supervisor::{arguments, whole_file_lock};
@@ -99,12 +99,8 @@ impl RunningSupervisor {
     /// Kills the supervisor and waits until it exits. Its containers keep running, and the next supervisor of the same
     /// exec root adopts them.
     pub(super) async fn end(&self) -> io::Result<()> {
-        let Some(pid) = i32::try_from(self.pid).ok().and_then(Pid::from_raw) else {
+        let Some(pidfd) = crate::process_info::open(self.pid)? else {
             return Ok(());
-        };
-        let pidfd = match pidfd_open(pid, PidfdFlags::empty()) {
-            Err(rustix::io::Errno::SRCH) => return Ok(()),
-            other => other?,
         };
         // Check after opening the pidfd, so that a reused PID cannot be mistaken for the supervisor.
         if !running_supervisors()?.contains(self) {

@@ -18,11 +18,9 @@ use super::check;
 /// its arguments.
 pub(crate) fn set_title(title: &[u8]) -> io::Result<()> {
     let stat = std::fs::read_to_string("/proc/self/stat")?;
-    // Fields 48 and 49 of proc_pid_stat(5); the name, field 2, may contain anything.
-    let fields = stat.rsplit_once(") ").map_or("", |(_, fields)| fields);
-    let mut bounds = fields.split_ascii_whitespace().skip(48 - 3);
-    let mut bound = || bounds.next()?.parse::<usize>().ok().filter(|at| *at != 0);
-    let (Some(start), Some(end)) = (bound(), bound()) else {
+    // Fields 48 and 49 of proc_pid_stat(5).
+    let bound = |number| crate::process_info::field::<usize>(&stat, number).filter(|at| *at != 0);
+    let (Some(start), Some(end)) = (bound(48), bound(49)) else {
         return Err(io::ErrorKind::InvalidData.into());
     };
     let room = end.saturating_sub(start);

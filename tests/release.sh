@@ -63,7 +63,7 @@ step_tutorial() { SHOAL_TEST_INSTALLER=$dist/install.sh test_dist manual::tutori
 
 step_upgrade() {
     [ -n "${SHOAL_RELEASES:-}" ] || die "the step upgrade needs the earlier releases: run tests/releases.sh, and set SHOAL_RELEASES"
-    test_dist with_releases::upgrading_a_cluster
+    test_dist with_releases::rolling::
 }
 
 step_install() (

@@ -3,6 +3,7 @@
 //! `testdata/released` holds a small data root of each release, as `kill -9` left it. From 0.5.0
 //! on, each continues the one before it.
 
+mod interrupted;
 pub(crate) mod with_releases;
 
 use std::{

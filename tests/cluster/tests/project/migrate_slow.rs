@@ -5,6 +5,7 @@ mod next;
 mod ports;
 mod refusals;
 mod swarm;
+mod upgrade;
 mod versions;
 
 use std::{

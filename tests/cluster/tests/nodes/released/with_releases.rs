@@ -9,20 +9,20 @@ mod following;
 mod project_data;
 mod projects;
 mod projects_slow;
+mod rolling;
 mod storage_slow;
 
 use std::{
     collections::BTreeSet,
     fs,
-    net::SocketAddr,
     path::{Path, PathBuf},
     process::Command,
 };
 
 use cluster_tests::{
-    Cluster, Host, Ledger, Load, NodeLine, binary,
+    Host, binary,
     line::{load_busybox, shoal},
-    start_time, wait_for,
+    wait_for,
 };
 
 /// Returns the directories of the releases, oldest first.
@@ -144,85 +144,6 @@ fn grammar(program: &Path, command: &str) -> BTreeSet<String> {
         }
     }
     found
-}
-
-#[test]
-#[ignore = "needs SHOAL_RELEASES"]
-fn upgrading_a_cluster_from_release_0_6_0_does_not_interrupt_services() {
-    let programs = tempfile::tempdir().unwrap();
-    let released = release("0.6.0", programs.path());
-
-    let mut cluster = Cluster::with_hosts(3, |_, mut host| {
-        host.set_binary(&released);
-        Ok(host)
-    });
-    Ledger::import_image(cluster.hosts());
-    cluster.form(3);
-    // A daemon that starts slowly on a busy machine must not be marked down, or its tasks would be
-    // replaced.
-    let heartbeat = ["swarm", "update", "--dispatcher-heartbeat", "20s"];
-    cluster.host(0).shoal(&heartbeat);
-    let service = ["service", "create", "--detach", "--name", "hello"];
-    let flags = ["--replicas", "6", "--publish", "8080:80", "shoal/hello"];
-    cluster.host(0).shoal(&[&service[..], &flags].concat());
-    Ledger::create_service(cluster.host(0), &[]);
-    let ledger = Ledger::start(cluster.client(), &[cluster.addr(1)]);
-    ledger.wait_for_progress("the start");
-    let identities = |cluster: &Cluster, via| -> Vec<_> {
-        let databases = cluster.wait_running(via, "db", 1);
-        let tasks = cluster
-            .wait_running(via, "hello", 6)
-            .into_iter()
-            .chain(databases);
-        tasks
-            .map(|task| (task.id, task.pid, start_time(task.pid)))
-            .collect()
-    };
-    let before = identities(&cluster, 0);
-    let loads = [0, 2].map(|i| {
-        let published = SocketAddr::from((cluster.addr(i), 8080));
-        let url = format!("http://{published}/");
-        wait_for(&url, || cluster.client().get(&url), Result::is_ok).unwrap();
-        Load::start(cluster.client(), published)
-    });
-    let answered = || loads.iter().map(Load::answered).min();
-    wait_for("some answers", answered, |count| *count > Some(50));
-
-    cluster.is_upgraded();
-    let leader = cluster.leader(0);
-    let followers = (0..3).filter(|i| *i != leader);
-    for i in followers.chain([leader]) {
-        let host = cluster.host_mut(i);
-        host.stop_daemon();
-        host.set_binary(&binary());
-        host.start();
-        let via = usize::from(i == 0);
-        cluster.wait_ready(via, 3);
-        let answer = |node: &NodeLine| ["Leader", "Reachable"].contains(&node.manager.as_str());
-        let managers = || cluster.nodes(via).into_iter().filter(answer).count();
-        wait_for("three managers", managers, |count| *count == 3);
-        // Writes work while the managers run different releases.
-        let name = format!("made-{i}");
-        cluster
-            .host(i)
-            .shoal(&["network", "create", "--driver", "overlay", &name]);
-    }
-    let sofar = answered();
-    wait_for("responses after the upgrade", answered, |count| {
-        *count > sofar.map(|n| n + 50)
-    });
-    for load in loads {
-        let answers = load.finish();
-        assert!(answers.failures.is_empty(), "{answers:?}");
-    }
-    assert_eq!(ledger.check(cluster.host(0), "the upgrade").rows, 0);
-    let networks = shoal(cluster.host(1), "network ls --quiet --filter name=made-");
-    assert_eq!(networks.lines().count(), 3);
-    assert_eq!(identities(&cluster, 1), before);
-    cluster
-        .host(2)
-        .shoal(&["service", "scale", "--detach", "hello=8"]);
-    cluster.wait_running(1, "hello", 8);
 }
 
 #[test]

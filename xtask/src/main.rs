@@ -7,6 +7,7 @@ mod client;
 mod cycles;
 mod model;
 mod phases;
+mod releases;
 mod report;
 mod skips;
 mod sources;
@@ -19,7 +20,7 @@ use std::process::{Command, ExitCode};
 use anyhow::{Context, bail};
 
 const USAGE: &str = "\
-cargo xtask check          formatting, lints, crate arrows, licences and sources; writes nothing
+cargo xtask check          formatting, lints, crate arrows, licences, sources and the size of a release build
                            --without-lints: for builds whose compiler is clippy's, as in .ci/run
 cargo xtask test [ARGS]    runs all but the slow tests (needs root and cargo-nextest); ARGS go to the runner
                            --unit: only the unit tests that need no root
@@ -65,6 +66,7 @@ fn check(lints: bool) -> anyhow::Result<()> {
     client::check()?;
     volumes::check()?;
     model::check()?;
+    releases::check()?;
     if lints {
         cargo(&[
             "clippy",

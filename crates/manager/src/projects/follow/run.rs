@@ -22,7 +22,7 @@ use super::{
     attempt::short_id,
     plan::{Action, Now, Planner, Poll, Run, store_poll, store_report},
 };
-use crate::{ControlError, FollowIo, backups::commit, hub::Hub, propose};
+use crate::{ControlError, FollowIo, backups::commit, hub::Hub, projects::following, propose};
 
 /// The longest time between two passes.
 const TICK: Duration = Duration::from_secs(1);
@@ -100,7 +100,7 @@ pub(crate) async fn run(store: &Store, hub: &Hub) {
         }
         deployments.retain(|_, job| !job.is_finished());
 
-        let has_records = super::all(&store.state()).next().is_some();
+        let has_records = following::all(&store.state()).next().is_some();
         tokio::select! {
             Some(event) = jobs.join_next() => if let Ok(event) = event {
                 record(store, hub, &mut planner, event).await;

@@ -19,9 +19,11 @@ const OTHER_EPOCHS: &[(&str, &str)] = &[
     ("", "stack.epoch"),
     ("manager/src/projects/follow/manual.rs", "following.epoch"),
     ("manager/src/projects/follow/plan.rs", "own.epoch"),
-    ("manager/src/recovery/import.rs", "body.following.epoch"),
-    ("manager/src/projects/stack_record.rs", "new.body.epoch"),
-    ("manager/src/projects/stacks/run.rs", "body.epoch"),
+    ("manager/src/recovery/import.rs", "source.epoch"),
+    ("manager/src/projects/stack_record.rs", "own.epoch"),
+    ("manager/src/projects/stacks/run.rs", "own.epoch"),
+    ("state/src/state/apply/project.rs", "after.body.epoch"),
+    ("state/src/state/migrate/records.rs", "body.epoch"),
 ];
 
 pub(crate) fn check() -> anyhow::Result<()> {

@@ -34,7 +34,8 @@ pub(super) fn check(findings: &mut Findings<'_>) {
 
 fn check_losses(findings: &mut Findings<'_>, stack: &str) {
     let state = findings.state;
-    let is_in_maintenance = state.get_by_name::<kind::Maintenance>(stack).is_some();
+    let project = state.project(stack);
+    let is_in_maintenance = project.is_some_and(|own| own.body.maintenance.is_some());
 
     for loss in facts::of(state, stack)
         .into_iter()

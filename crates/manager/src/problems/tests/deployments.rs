@@ -73,3 +73,42 @@ fn a_completed_service_without_restart_is_listed_if_it_may_be_a_worker() {
         );
     }
 }
+
+#[test]
+fn a_lost_page_is_not_listed_during_maintenance() {
+    use shoal_types::{
+        Id,
+        behavior::{Facts, Loss, LossKind},
+        format::FeatureLevel,
+        object::{Deployment, DeploymentState},
+        spec::STACK_LABEL,
+    };
+
+    let mut world = World::new(1, |_| {});
+    world.task(1, TaskState::Running, "");
+    for node in world.state.clone().nodes() {
+        let (id, mut description) = (node.id, Box::new(node.description.clone()));
+        description.extensions.feature_level = FeatureLevel::CURRENT;
+        world.apply(Change::SetNodeDescription { id, description });
+    }
+    let id = Id::from_random([2; 17]);
+    let mut record = Deployment::new(id, "shop.1", DeploymentState::default());
+    record.labels.insert(STACK_LABEL.into(), "shop".into());
+    record.extensions.facts = Some(Box::new(Facts {
+        losses: vec![Loss {
+            service: "web".to_owned(),
+            kind: LossKind::Page,
+            subject: "/".to_owned(),
+            message: "answers 500".to_owned(),
+        }],
+        ..Facts::default()
+    }));
+    world.apply(Change::create_named(record));
+    assert_eq!(world.keys(), ["check_failed/web"]);
+
+    let change = world
+        .state
+        .edit_project("shop", |own| own.maintenance = Some(Box::default()));
+    world.apply(change.unwrap());
+    assert!(world.keys().is_empty());
+}

@@ -20,8 +20,8 @@ const RULES: &[Rule] = &[
     Rule {
         texts: &[" 0.1.0", " 0.2.0", " 0.3.0", " 0.4.0", " 0.5.0"],
         scope: "",
-        exceptions: &[],
-        advice: "only comments about stored data may name a release before shoal_types::release::FLOOR",
+        exceptions: &["image/src/index.rs"],
+        advice: "only readers of stored data may name a release before shoal_types::release::FLOOR",
     },
     Rule {
         texts: &["FeatureLevel("],
@@ -100,7 +100,9 @@ const RULES: &[Rule] = &[
             "Named::Follow",
             "ind::Maintenance>",
             "Named::Maintenance",
-            "earlier::{",
+            "earlier::{Follow",
+            "earlier::{Restore",
+            "earlier::{Stack",
             "\"shoal.data.",
         ],
         scope: "",

@@ -81,7 +81,7 @@ fn a_cancelled_deployment_is_reported_as_unfinished() {
     shoal(host, "stack rm app");
     assert_eq!(
         host.api("GET", "/swarm/deployments?stack=app", None),
-        json!({"Activity": {"Name": "idle"}, "Records": [], "Volumes": {}})
+        json!({"Activity": {"Name": "idle"}, "HasHolds": true, "Records": [], "Volumes": {}})
     );
 }
 

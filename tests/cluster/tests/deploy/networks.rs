@@ -238,21 +238,16 @@ fn a_deploy_token_needs_permission_to_use_host_resources() {
         "cannot run a privileged container",
     );
 
-    // Like release 0.3.0, `stack deploy` ignores these keys. The token can still update the service.
+    // `stack deploy` ignores the key. It is refused all the same for a service that runs without it.
     let file = host.path("compose.yaml");
     ci.shoal(&format!("stack deploy -c {file} shop"))
         .success("stack deploy");
-    for _ in 0..2 {
-        let updated = deploy("privileged: true, network_mode: host, ports: ['127.0.0.1:8001:80']");
-        contains_all(
-            &updated.stderr,
-            &[
-                "privileged has no effect",
-                "--allow network=host",
-                "--allow port=8001",
-            ],
-        );
-        updated.success("deploy");
+    for (keys, message) in [
+        ("privileged: true", "cannot run a privileged container"),
+        ("network_mode: host", "--allow network=host"),
+        ("ports: ['127.0.0.1:8001:80']", "--allow port=8001"),
+    ] {
+        refused(&deploy(keys), message);
     }
     let stored = shoal(&host, "service inspect shop_a");
     assert!(

@@ -83,6 +83,18 @@ fn an_unfinished_rename_is_a_problem_and_keeps_the_only_copy() {
 }
 
 #[test]
+fn an_undo_stops_a_service_of_the_old_name_that_was_scaled_up() {
+    let host = &Host::local();
+    deploy(host);
+    run(host, "project rename --yes store");
+    shoal(host, "service scale shop_db=1");
+
+    shoal(host, "project -p store rename --yes --undo shop");
+    assert_eq!(host.task_pids("shop_db"), [0; 0]);
+    host.wait_running("store_db", 1);
+}
+
+#[test]
 fn a_second_database_server_is_a_problem_until_the_suggested_command_runs() {
     let host = &Host::local();
     deploy(host);

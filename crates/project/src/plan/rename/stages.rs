@@ -3,7 +3,7 @@
 
 use shoal_api_types::{
     client::DataKind,
-    wire::{Map, NetworkCreate, ServiceSpec},
+    wire::{Map, NetworkCreate, Service, ServiceSpec},
 };
 use shoal_compose::variables::{Uses, find};
 use shoal_types::object::project::{Hold, LeftData, RenamePhase as Phase};
@@ -110,8 +110,9 @@ fn stop(side: &Side, hold: &Hold) -> Vec<Step> {
 }
 
 fn stop_new(facts: &Facts) -> Vec<Step> {
-    // An earlier run has finished the undo, and was interrupted while it waited.
-    if facts.new.left_for(&facts.old.name).is_some() {
+    // An earlier run has finished the undo, and was interrupted while it waited. A service that a
+    // user has scaled up since then needs a new hold, or the wait would never end.
+    if facts.new.left_for(&facts.old.name).is_some() && facts.new.lasting().all(Service::is_held) {
         return vec![Step::AwaitNoTasks];
     }
     let phase = match facts.phase(&facts.new) {

@@ -64,14 +64,22 @@ impl Control {
         }
         inherit_mark(stored, &mut spec);
         validate::service(&state, Some(id), &holds::effective(service, &spec))?;
-        let release = holds::after_update(&state, service, &spec, on_hold)?;
+        // A deployment has a lease, and its count comes from the project's files.
+        let hold = match self.lease {
+            Some(_) => None,
+            None => holds::instead_of_zero(&state, service, &spec, on_hold)?,
+        };
         let ended = unmounted::ended_by_update(&state, service, &spec);
+        let changes = if let Some(hold) = hold {
+            vec![hold]
+        } else {
+            let release = holds::after_update(&state, service, &spec, on_hold)?;
+            let spec = Box::new(spec);
+            let update = Change::UpdateServiceSpec { id, version, spec };
+            [update].into_iter().chain(release).collect()
+        };
         self.keep_databases(&state, ended).await?;
-        let spec = Box::new(spec);
-        let changes = [Change::UpdateServiceSpec { id, version, spec }];
-        let sent = self
-            .send(changes.into_iter().chain(release).collect())
-            .await;
+        let sent = self.send(changes).await;
         sent.map_err(|error| self.explained(error))
     }
 

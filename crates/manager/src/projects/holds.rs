@@ -7,7 +7,7 @@ use shoal_types::{
         Lease, Service,
         project::{Action, Held, Hold, LeftData, RenamePhase},
     },
-    spec::{ServiceSpec, stack_of},
+    spec::{ServiceMode, ServiceSpec, stack_of},
 };
 
 use super::activity;
@@ -145,6 +145,36 @@ pub(crate) fn release(
     Ok(vec![Change::SetServiceHeld { id, held: None }])
 }
 
+/// Returns the change that replaces a user's request to scale a held service to 0. Storing that
+/// count would let a later start or undo succeed without the service.
+pub(crate) fn instead_of_zero(
+    state: &State,
+    service: &Service,
+    spec: &ServiceSpec,
+    on_hold: OnHold,
+) -> Result<Option<Change>, ControlError> {
+    let is_zero = |spec: &ServiceSpec| spec.mode == ServiceMode::Replicated { replicas: 0 };
+    let (stored, Some(hold)) = (&service.spec, of(state, service)) else {
+        return Ok(None);
+    };
+    if !is_zero(spec) || is_zero(stored) || !is_scaling(stored, spec) {
+        return Ok(None);
+    }
+
+    if on_hold == OnHold::Unknown {
+        return Err(ControlError::precondition(format!(
+            "service {0} must keep its replicas until its project starts: stop it with shoal service scale {0}=0",
+            stored.name
+        )));
+    }
+    let (id, held) = (service.id, Some(hold.effect()));
+    Ok(Some(Change::SetServiceHeld { id, held }))
+}
+
+fn is_scaling(old: &ServiceSpec, new: &ServiceSpec) -> bool {
+    (&new.task, &new.labels, &new.endpoint) == (&old.task, &old.labels, &old.endpoint)
+}
+
 /// Returns the change that must follow the update of `service` to `spec`, if any.
 pub(crate) fn after_update(
     state: &State,
@@ -156,9 +186,8 @@ pub(crate) fn after_update(
         return Ok(None);
     };
     let stack = stack_of(&stored.labels).unwrap_or_default();
-    let is_scaling = (&spec.task, &spec.labels, &spec.endpoint)
-        == (&stored.task, &stored.labels, &stored.endpoint);
-    let starts = on_hold == OnHold::Release || (on_hold == OnHold::Unknown && is_scaling);
+    let starts =
+        on_hold == OnHold::Release || (on_hold == OnHold::Unknown && is_scaling(stored, spec));
 
     let held = match hold {
         _ if stack_of(&spec.labels) != Some(stack) => return Err(refusal(state, stack)),

@@ -95,6 +95,25 @@ fn an_undo_stops_a_service_of_the_old_name_that_was_scaled_up() {
 }
 
 #[test]
+fn a_held_service_that_is_scaled_to_zero_starts_with_its_project() {
+    let host = &Host::local();
+    deploy(host);
+    run(host, "project stop");
+    shoal(host, "service scale shop_db=0");
+    run(host, "project start");
+    host.wait_running("shop_db", 1);
+
+    run(host, "project rename --yes store");
+    shoal(host, "service scale shop_db=1");
+    let stop = "service scale shop_db=0";
+    refused(&try_docker(host, stop), &format!("shoal {stop}"));
+    shoal(host, stop);
+    wait_for("its end", || host.task_pids("shop_db"), Vec::is_empty);
+    run(host, "project rename --yes --undo store");
+    host.wait_running("shop_db", 1);
+}
+
+#[test]
 fn a_second_database_server_is_a_problem_until_the_suggested_command_runs() {
     let host = &Host::local();
     deploy(host);

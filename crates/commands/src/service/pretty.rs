@@ -83,6 +83,9 @@ fn show(service: &Service, networks: &[String], now: Timestamp) -> String {
     if spec.mode.replicated.is_some() {
         page.line(" Replicas:\t", service.replicas().unwrap_or(0));
     }
+    if service.is_held() {
+        page.line(" Stopped:\t", "with its project");
+    }
     if let Some(autoscale) = service.autoscale {
         let cpu = autoscale
             .cpu_percent
@@ -98,7 +101,7 @@ fn show(service: &Service, networks: &[String], now: Timestamp) -> String {
         );
     }
     if let Some(status) = schedule::status(service) {
-        runs(&mut page, status);
+        runs(&mut page, status, service.is_held());
     }
     update_status(
         &mut page,
@@ -146,8 +149,10 @@ fn show(service: &Service, networks: &[String], now: Timestamp) -> String {
     page.0 + "\n"
 }
 
-fn runs(page: &mut Page, status: &ScheduleStatus) {
-    page.line(" Next run:\t", human::utc(status.next_run));
+fn runs(page: &mut Page, status: &ScheduleStatus, is_held: bool) {
+    if !is_held {
+        page.line(" Next run:\t", human::utc(status.next_run));
+    }
     if let Some(skipped) = status.last_skipped {
         page.line(" Last skipped:\t", human::utc(skipped));
     }

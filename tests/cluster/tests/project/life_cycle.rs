@@ -143,6 +143,11 @@ fn a_stop_changes_no_spec_and_only_scaling_or_a_start_ends_it() {
     );
     assert_eq!(shoal(host, "service ls --format {{.Replicas}}"), "0/0\n");
 
+    contains_all(
+        &shoal(host, "service inspect --pretty shop_db"),
+        &["Stopped:"],
+    );
+
     // Docker's client would wait for tasks forever.
     let update = "service update --env-add A=1 shop_db";
     refused(&try_docker(host, update), "shoal project -p shop start");

@@ -86,7 +86,10 @@ pub(super) fn service_row(scope: &Scope<'_>, summary: &Summary<'_>) -> wire::Ser
         can_roll_back: service.previous.is_some(),
         asleep: service.extensions.asleep,
         schedule: label(options::SCHEDULE),
-        next_run: schedule.as_ref().map(|schedule| schedule.next_run),
+        next_run: schedule
+            .as_ref()
+            .filter(|_| !service.is_held())
+            .map(|schedule| schedule.next_run),
         last_run: schedule.and_then(|mut schedule| schedule.runs.pop()),
         autoscale: label(options::AUTOSCALE),
         ports: ports

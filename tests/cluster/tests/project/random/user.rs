@@ -98,6 +98,12 @@ impl<'a> User<'a> {
                 return outcome.is_ok;
             }
 
+            // A rollback has returned to a deployment that had a second file.
+            let accept = "--accept setting:steps.yaml";
+            if outcome.text.contains(accept) && !line.contains(accept) {
+                return self.insist_unless(&format!("{line} {accept}"), is_done);
+            }
+
             let waited = first_failure.get_or_insert_with(Instant::now).elapsed();
             assert!(
                 waited < TIMEOUT,

@@ -336,10 +336,18 @@ fn services() -> Vec<Operation> {
             .header("Upgrade", "`shoal-channel`")
             .returns(101, Body::Empty),
         Operation::new("POST /services/{id}/hold", "holdService")
-            .doc("Ends a service's tasks without changing its spec. It needs the lease of the service's project.")
+            .doc("Ends a service's tasks without changing its spec.")
+            .header(
+                "X-Shoal-Lease",
+                "The ID of the lease of the service's project.",
+            )
             .accepts(json::<shoal_types::object::project::Hold>()),
         Operation::new("DELETE /services/{id}/hold", "releaseService")
-            .doc("Starts a held service again. It needs the lease of the service's project."),
+            .doc("Starts a held service again.")
+            .header(
+                "X-Shoal-Lease",
+                "The ID of the lease of the service's project.",
+            ),
         Operation::new("POST /services/{id}/registry-auth", "setRegistryAuth")
             .doc("Replaces a service's registry credentials without replacing its tasks.")
             .required::<u64>("version", "The service's `Version.Index`.")

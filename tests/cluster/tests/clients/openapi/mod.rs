@@ -131,6 +131,10 @@ fn deployments(host: &Host, api: &mut Client<'_>) {
     let lease = ("id", created["ID"].as_str().unwrap());
     api.call("renewLease", &[lease]);
     assert!(api.call("listDeployments", &[STACK])["Lease"].is_object());
+    let held = [WEB, ("X-Shoal-Lease", lease.1)];
+    api.send_json("holdService", &held, json!({"cause": "stopped"}));
+    api.call("releaseService", &held);
+    host.wait_running(WEB.1, 1);
 
     let outcome = json!({"Outcome": "deployed", "Services": ["shop_web"]});
     api.send_json("releaseLease", &[lease], outcome);

@@ -164,10 +164,15 @@ impl<'a> View<'a> {
 
     /// Returns the point from before the attempt to replace the deployment `number`.
     fn end_of(&self, number: Option<u64>, time: &str) -> Result<&'a Listed, String> {
-        let mut points = self
-            .points
-            .iter()
-            .filter(|point| point.cause == PointCause::Deployment && point.deployment == number);
+        // The numbers start again after a removal, whereas the points stay with the volumes. An
+        // earlier point with this number has the data of the removed project.
+        let mut entries = self.history.iter();
+        let entry = entries.rfind(|entry| entry.attempt == 0 && Some(entry.number) == number);
+        let mut points = self.points.iter().filter(|point| {
+            point.cause == PointCause::Deployment
+                && point.deployment == number
+                && entry.is_none_or(|entry| entry.started_at <= point.at)
+        });
         let first = points.next().ok_or_else(|| without_point(time))?;
 
         // An attempt that was undone may have migrated the data, or may be long past.
@@ -302,6 +307,17 @@ mod tests {
         let points = [point(10, Backup, 7), point(30, Backup, 1)];
         let newest = |created_at| select(&points, &[deployed(created_at, 1)], &Selector::Newest);
         assert_eq!([5, 20, 40].map(newest), [Some(30), None, Some(30)]);
+    }
+
+    #[test]
+    fn a_rollback_ignores_the_points_of_a_removed_project_with_the_same_numbers() {
+        let points = [point(11, Deployment, 1), point(31, Deployment, 1)];
+        let history = [deployed(20, 1), deployed(30, 2)];
+
+        let selected = select(&points, &history, &Selector::Rollback(None));
+        assert_eq!(selected, Some(31));
+        let selected = select(&points[..1], &history, &Selector::Rollback(Some(1)));
+        assert_eq!(selected, None);
     }
 
     #[test]

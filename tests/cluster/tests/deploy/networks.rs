@@ -245,10 +245,12 @@ fn a_deploy_token_needs_permission_to_use_host_resources() {
     for (keys, message) in [
         ("privileged: true", "cannot run a privileged container"),
         ("network_mode: host", "--allow network=host"),
-        ("ports: ['127.0.0.1:8001:80']", "--allow port=8001"),
     ] {
         refused(&deploy(keys), message);
     }
+    let unpublished = deploy("ports: ['127.0.0.1:8001:80']");
+    contains_all(&unpublished.stderr, &["--allow port=8001"]);
+    unpublished.success("deploy");
     let stored = shoal(&host, "service inspect shop_a");
     assert!(
         !stored.contains("shoal.container.") && !stored.contains("PublishedPort"),

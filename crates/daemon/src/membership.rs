@@ -99,7 +99,7 @@ impl Membership for SwarmMembership {
         SwarmState::Active(Box::new(ActiveSwarm {
             node,
             node_addr: addr.unwrap_or_default(),
-            control: Some(Arc::new(manager.control())),
+            control: Some(manager.control()),
             leader: match manager.leader() {
                 // Without a quorum, the last known leader is stale.
                 _ if trouble.is_some() => None,
@@ -117,8 +117,8 @@ impl Membership for SwarmMembership {
         }))
     }
 
-    fn control(&self) -> Option<Arc<dyn Control>> {
-        Some(Arc::new(self.node.manager()?.control()))
+    fn control(&self) -> Option<Control> {
+        Some(self.node.manager()?.control())
     }
 
     fn init(&self, request: InitRequest) -> BoxFuture<'_, Result<NodeId>> {

@@ -217,6 +217,7 @@ async fn bad_requests_get_docker_compatible_responses() {
     );
     let (status, _, body) = raw(&server, "POST", "/services/create", json, &service("")).await;
     assert_eq!(status, 201, "{body}");
+    server.cluster().running(1).await;
     let named: Vec<wire::Service> = server
         .client()
         .services(&Filters::default(), true)
@@ -345,6 +346,7 @@ async fn pulls_and_log_streams_are_cancelled_when_the_client_disconnects() {
         body,
     )
     .await;
+    server.cluster().running(1).await;
     let options = LogOptions {
         stdout: true,
         stderr: true,
@@ -407,6 +409,7 @@ async fn a_service_update_succeeds_only_with_the_current_version() {
         body,
     )
     .await;
+    server.cluster().running(1).await;
     let old = client.service("web", false).await.unwrap();
     let mut spec = old.spec.clone();
     spec.task_template.container_spec.as_mut().unwrap().image = "x:2".into();
@@ -417,6 +420,7 @@ async fn a_service_update_succeeds_only_with_the_current_version() {
         stale.to_string(),
         "rpc error: code = Unknown desc = update out of sequence"
     );
+    server.cluster().running(1).await;
     let now = client.service("web", false).await.unwrap();
     assert_eq!(now.previous_spec.as_ref(), Some(&old.spec));
     let filters = Filters::default()
@@ -461,7 +465,7 @@ async fn a_container_can_be_found_by_id_name_or_replica_number() {
         body,
     )
     .await;
-    server.node.run_tasks();
+    server.node.run_task().await;
     let task = server.cluster().now().tasks().next().unwrap().clone();
     let (id, name) = (task.status.container.as_ref().unwrap().id, task.name());
     for reference in [id.as_str(), id.short(), &name, "web.1"] {

@@ -191,7 +191,7 @@ async fn the_docker_cli_manages_the_whole_lifecycle_of_a_service() {
     );
     let network = docker(&server, &["network", "inspect", "--verbose", "net"]).await;
     assert!(
-        network.contains("10.5.0.0/24") && network.contains("\"VIP\": \"10.5.0.200\""),
+        network.contains("10.5.0.0/24") && network.contains("\"VIP\": \"10.5.0.2\""),
         "{network}"
     );
 
@@ -302,7 +302,7 @@ async fn image_and_container_commands_work_with_the_docker_cli() {
         &["service", "create", "-d", "--name", "web", "shoal/hello"],
     )
     .await;
-    server.node.run_tasks();
+    server.node.run_task().await;
     let containers = docker(&server, &["ps"]).await;
     assert!(
         containers.contains("web.1.") && containers.contains("Up "),

@@ -16,7 +16,6 @@ use common::{
     MemoryNode, TestServer, connect, docker, docker_command, raw, two_managers, wait_for,
 };
 use futures_util::StreamExt;
-use rand::random;
 use shoal_api_types::{
     client::{DataKind, Filters, LogOptions},
     wire,
@@ -25,7 +24,6 @@ use shoal_engine_api::{
     Api, serve_stream,
     swarm::{BoxDuplex, Forward, SwarmError},
 };
-use shoal_types::NodeId;
 use tokio::{
     io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader, DuplexStream},
     net::UnixStream,
@@ -123,9 +121,11 @@ async fn docker_commands_work_through_a_follower() {
         "shoal/hello",
     ];
     docker(&follower, &words).await;
+    leader.cluster().running(1).await;
     let list = docker(&follower, &["service", "ls"]).await;
     assert!(list.contains("web") && list.contains("1/1"), "{list}");
     docker(&follower, &["service", "scale", "-d", "web=3"]).await;
+    leader.cluster().running(3).await;
     docker(
         &follower,
         &["service", "update", "-d", "--env-add", "A=b", "web"],
@@ -198,6 +198,7 @@ async fn a_follower_preserves_the_details_of_an_error_from_the_leader() {
 async fn a_follower_streams_service_logs_from_the_leader() {
     let (leader, follower) = two_managers().await;
     raw(&leader, "POST", "/services/create", JSON, WEB).await;
+    leader.cluster().running(1).await;
     let options = LogOptions {
         stdout: true,
         stderr: true,
@@ -317,16 +318,15 @@ fn create_request() -> String {
 }
 
 /// Returns a follower.
-fn manager() -> Arc<MemoryNode> {
+async fn manager() -> Arc<MemoryNode> {
     let node = Arc::new(MemoryNode::new());
-    let id = NodeId::from_random(random());
-    node.set_cluster(common::MemoryCluster::new(id, 5));
+    node.set_cluster(common::TestCluster::start(5, None).await);
     node
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_request_fails_with_503_after_waiting_ten_seconds_for_a_leader() {
-    let node = manager();
+    let node = manager().await;
     node.guided(|| {
         Err(SwarmError::Unavailable(
             "the managers cannot be reached".into(),
@@ -341,6 +341,8 @@ async fn a_request_fails_with_503_after_waiting_ten_seconds_for_a_leader() {
     let waited = started.elapsed();
     assert!((9..=10).contains(&waited.as_secs()), "{waited:?}");
 
+    // A paused clock would pass the read timeout before the manager's thread has answered.
+    tokio::time::resume();
     node.cluster().unwrap().set_leader(None);
     node.guided(|| Ok(Forward::Here));
     let (status, head, body) = ask(node, create_request()).await;
@@ -352,11 +354,10 @@ async fn a_request_fails_with_503_after_waiting_ten_seconds_for_a_leader() {
     assert!(!head.contains("x-shoal-not-leader"), "{head}");
 }
 
-#[tokio::test(start_paused = true)]
+#[tokio::test]
 async fn a_manager_without_a_quorum_serves_reads_but_rejects_writes() {
-    let node = manager();
+    let node = manager().await;
     node.guided(|| Ok(Forward::Nobody("2 of 3 \"managers\" do not answer".into())));
-    let started = tokio::time::Instant::now();
     let (status, _, body) = ask(node.clone(), create_request()).await;
     assert_eq!(
         (status, message(&body)),
@@ -365,16 +366,20 @@ async fn a_manager_without_a_quorum_serves_reads_but_rejects_writes() {
     let get = |path: &str| format!("GET {path} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n");
     let (status, ..) = ask(node.clone(), get("/services/web/logs?stdout=1")).await;
     assert_eq!(status, 503);
-    let (status, head, body) = ask(node, get("/nodes")).await;
+    let (status, head, body) = ask(node.clone(), get("/nodes")).await;
     assert_eq!(status, 200, "{body}");
     let warning = "warning: 110 shoal \"2 of 3 'managers' do not answer\"";
     assert!(head.contains(warning), "{head}");
-    assert_eq!(started.elapsed(), std::time::Duration::ZERO);
+    assert_eq!(
+        node.asked.load(Ordering::SeqCst),
+        3,
+        "a request waited for a leader"
+    );
 }
 
 #[tokio::test]
 async fn a_validation_error_while_finding_the_leader_returns_status_400() {
-    let node = manager();
+    let node = manager().await;
     node.guided(|| Err(SwarmError::Invalid("that leader".into())));
     let (status, _, body) = ask(node, create_request()).await;
     assert_eq!((status, message(&body)), (400, "that leader".into()));
@@ -382,7 +387,7 @@ async fn a_validation_error_while_finding_the_leader_returns_status_400() {
 
 #[tokio::test]
 async fn a_write_is_not_retried_if_its_response_is_lost() {
-    let node = manager();
+    let node = manager().await;
     let (ends, asked) = (
         Arc::new(Mutex::new(Vec::new())),
         Arc::new(AtomicUsize::new(0)),
@@ -419,7 +424,7 @@ async fn a_write_is_not_retried_if_its_response_is_lost() {
 
 #[tokio::test(start_paused = true)]
 async fn a_follower_keeps_waiting_when_the_leader_is_slow_to_remove_a_network() {
-    let node = manager();
+    let node = manager().await;
     node.guided(|| {
         let (near, mut far) = by_hand();
         tokio::spawn(async move {
@@ -437,7 +442,7 @@ async fn a_follower_keeps_waiting_when_the_leader_is_slow_to_remove_a_network() 
 
 #[tokio::test(start_paused = true)]
 async fn a_request_to_an_unresponsive_leader_times_out() {
-    let node = manager();
+    let node = manager().await;
     let kept = Arc::new(Mutex::new(Vec::new()));
     let ends = kept.clone();
     node.guided(move || {
@@ -553,7 +558,7 @@ async fn network_inspect_lists_only_the_containers_on_the_queried_node() {
     );
     let (status, _, body) = raw(&leader, "POST", "/services/create", JSON, &spec).await;
     assert_eq!(status, 201, "{body}");
-    leader.node.run_tasks();
+    leader.node.run_task().await;
     let there = client.network("net").await.unwrap();
     assert_eq!(there.containers.as_ref().unwrap().len(), 1);
     let here = follower.client().network("net").await.unwrap();

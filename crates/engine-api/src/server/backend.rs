@@ -131,7 +131,7 @@ impl Backend {
     }
 
     /// Returns this node's manager, or Docker's error for a node that is not a manager.
-    pub(crate) fn manager(&self) -> ApiResult<Arc<dyn Control>> {
+    pub(crate) fn manager(&self) -> ApiResult<Control> {
         let control = match self.membership.control() {
             Some(control) => control,
             None => self
@@ -140,7 +140,7 @@ impl Backend {
                 .ok_or_else(ApiError::not_a_manager)?,
         };
         match self.lease {
-            Some(id) => control.under_lease(id).ok_or_else(ApiError::lease_lost),
+            Some(id) => Ok(control.under_lease(id)),
             None => Ok(control),
         }
     }

@@ -26,6 +26,7 @@ use shoal_types::{
     wire::LogOptions,
 };
 use tokio::io::{AsyncWrite, AsyncWriteExt};
+use tokio::sync::watch;
 
 use self::{
     lines::{Format, Line, Lines, encode, lines},
@@ -41,7 +42,7 @@ use super::{
     query::Query,
     stream::response,
 };
-use crate::swarm::{Changes, Control, Result};
+use crate::swarm::Result;
 
 pub(crate) async fn container(
     backend: Backend,
@@ -143,13 +144,13 @@ pub(crate) async fn follow_service(
     Extension(mut leader): Extension<LeaderRequest>,
 ) -> ApiResult<Response> {
     if let Some(manager) = backend.membership.control()
-        && let changes = manager.changes()
+        && let states = manager.watch()
         && let Some(state) = state_for_following(&backend, &query)
         && let Ok(service) = find::service(&state, &id)
         && caller.sees(&service.spec.labels)
     {
         let source = source(&backend, true);
-        return service_logs(source, manager, changes, &state, service, &query).await;
+        return service_logs(source, states, &state, service, &query).await;
     }
     leader.require_leader();
     leader.send().await
@@ -199,18 +200,17 @@ pub(crate) async fn service(
     options(&query)?;
     let manager = backend.manager()?;
     // Subscribes before listing, so that no task is missed.
-    let changes = manager.changes();
+    let states = manager.watch();
     let state = manager.state().await?;
     let service = find::service(&state, &id)?;
     let source = source(&backend, false);
-    service_logs(source, manager, changes, &state, service, &query).await
+    service_logs(source, states, &state, service, &query).await
 }
 
-/// `changes` must have been subscribed to before `state` was read.
+/// `states` must have been subscribed to before `state` was read.
 async fn service_logs(
     source: Source,
-    manager: Arc<dyn Control>,
-    changes: Changes,
+    states: watch::Receiver<Arc<State>>,
     state: &State,
     service: &Service,
     query: &Query,
@@ -240,7 +240,7 @@ async fn service_logs(
         return Ok(answer(in_order(opened), format));
     }
     merge.open.extend(opened);
-    Ok(answer(follow(merge, manager, changes), format))
+    Ok(answer(follow(merge, states), format))
 }
 
 fn keeps_output(task: &TaskSpec) -> bool {

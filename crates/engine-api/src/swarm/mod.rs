@@ -1,9 +1,8 @@
-//! The API's interfaces to the swarm: the node's membership, and the managers' control interface.
+//! The API's interface to the node's membership in a swarm.
 //!
-//! Both are traits that return boxed futures, so that the server needs no type parameters and tests can replace the cluster.
+//! It is a trait because the daemon, which implements it, depends on this crate. Its methods return
+//! boxed futures, so that the server needs no type parameters.
 
-mod control;
-mod manager;
 mod state;
 
 use std::sync::Arc;
@@ -19,15 +18,10 @@ use shoal_types::{
 
 use crate::wire::{self, ErrorCode};
 
-pub use self::{
-    control::{
-        Change, Changes, ClusterSettings, Control, ControlError, ControlResult, RootSettings,
-        Rotation,
-    },
-    state::{
-        ActiveSwarm, BoxDuplex, Duplex, Forward, InitRequest, JoinRequest, SwarmState, Tokens,
-    },
+pub use self::state::{
+    ActiveSwarm, BoxDuplex, Duplex, Forward, InitRequest, JoinRequest, SwarmState, Tokens,
 };
+pub use shoal_manager::{ClusterSettings, Control, ControlError, RootSettings, Rotation};
 
 pub type Result<T, E = SwarmError> = std::result::Result<T, E>;
 
@@ -81,7 +75,7 @@ pub trait Membership: Send + Sync + 'static {
     fn swarm(&self) -> SwarmState;
 
     /// Returns the control interface if this node is a manager. Cheaper than [`Self::swarm`].
-    fn control(&self) -> Option<Arc<dyn Control>>;
+    fn control(&self) -> Option<Control>;
 
     fn init(&self, request: InitRequest) -> BoxFuture<'_, Result<NodeId>>;
 
@@ -107,9 +101,7 @@ pub trait Membership: Send + Sync + 'static {
     fn assigned_networks(&self) -> Vec<Arc<NetworkAssignment>>;
 
     /// Returns why the managers keep the volume `name` on this worker, if they do.
-    fn volume_need(&self, _name: &str) -> Option<String> {
-        None
-    }
+    fn volume_need(&self, name: &str) -> Option<String>;
 
     /// Streams the output of a task from the node that runs or ran it.
     fn task_logs(&self, task: TaskId, options: LogOptions) -> BoxFuture<'_, Result<LogRecords>>;
@@ -122,19 +114,13 @@ pub trait Membership: Send + Sync + 'static {
     ) -> BoxStream<'static, std::io::Result<Vec<u8>>>;
 
     /// Returns the request counters of this node's router. The list is empty without a router.
-    fn route_traffic(&self) -> BoxFuture<'_, Vec<RouteTraffic>> {
-        Box::pin(std::future::ready(Vec::new()))
-    }
+    fn route_traffic(&self) -> BoxFuture<'_, Vec<RouteTraffic>>;
 
     /// Warns if hosts on the internet can read or forge this node's overlay traffic.
-    fn traffic_warnings(&self) -> Vec<String> {
-        Vec::new()
-    }
+    fn traffic_warnings(&self) -> Vec<String>;
 
     /// Returns the most severe fault that the node's self-check has found.
-    fn fault(&self) -> Option<shoal_types::object::NodeFault> {
-        None
-    }
+    fn fault(&self) -> Option<shoal_types::object::NodeFault>;
 
     /// Compares the node's actual state with the state that the managers assigned to it.
     fn doctor(&self) -> BoxFuture<'_, wire::Diagnosis>;

@@ -9,7 +9,7 @@ use shoal_types::{
 };
 use tokio::io::{AsyncRead, AsyncWrite};
 
-use super::control::Control;
+use super::Control;
 
 /// A node's state in a swarm.
 #[derive(Clone)]
@@ -32,7 +32,7 @@ pub struct ActiveSwarm {
     /// The advertised address without a port; `127.0.0.1` in local mode.
     pub node_addr: String,
     /// Present on managers.
-    pub control: Option<Arc<dyn Control>>,
+    pub control: Option<Control>,
     /// The leader, if it is known.
     pub leader: Option<NodeId>,
     /// The current problem, if any. For example, a worker cannot reach any manager, or a manager has no quorum.

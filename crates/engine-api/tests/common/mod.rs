@@ -1,5 +1,4 @@
-//! An in-memory node and cluster. The replicated state is real, and tasks run as soon as they are
-//! created.
+//! An API server with a real manager and engine, and a scripted membership.
 
 #![allow(
     dead_code,
@@ -31,7 +30,7 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 pub use self::{
-    cluster::MemoryCluster,
+    cluster::TestCluster,
     node::{MemoryNode, TRUST_ROOT, worker},
     registry::{Registry, layer},
 };
@@ -83,7 +82,7 @@ impl TestServer {
         Client::from_host(&self.host()).expect("a valid host")
     }
 
-    pub fn cluster(&self) -> Arc<MemoryCluster> {
+    pub fn cluster(&self) -> Arc<TestCluster> {
         self.node.cluster().expect("the node is in a swarm")
     }
 
@@ -112,10 +111,13 @@ pub fn connect(node: &Arc<MemoryNode>) -> BoxDuplex {
 /// Starts two managers of one cluster. The first is the leader, and each forwards requests to the
 /// current leader.
 pub async fn two_managers() -> (TestServer, TestServer) {
-    let (first, second) = (TestServer::swarm().await, TestServer::start());
-    let cluster = first.cluster();
+    let (first, second) = (TestServer::start(), TestServer::start());
     let id = NodeId::from_random(random());
-    second.node.set_cluster(cluster.joined(id, "kelp"));
+    let cluster = TestCluster::start(5, Some(id)).await;
+    second.node.set_cluster(cluster.on(id));
+    first.node.set_cluster(cluster);
+    // The second manager has no agent, so it would otherwise be unreachable after a few seconds.
+    first.node.reachability.lock().unwrap().insert(id, true);
     let nodes = [first.node.clone(), second.node.clone()];
     for (n, node) in nodes.iter().enumerate() {
         let own = node.cluster().expect("both are managers");

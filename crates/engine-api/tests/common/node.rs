@@ -27,10 +27,10 @@ use shoal_types::{
 };
 use tokio::sync::watch;
 
-use super::MemoryCluster;
+use super::TestCluster;
 
 pub struct MemoryNode {
-    cluster: Mutex<Option<Arc<MemoryCluster>>>,
+    cluster: Mutex<Option<Arc<TestCluster>>>,
     engine: shoal_engine::Engine,
     containers: Mutex<Vec<Registration>>,
     _dir: tempfile::TempDir,
@@ -109,11 +109,11 @@ impl MemoryNode {
         }
     }
 
-    pub fn cluster(&self) -> Option<Arc<MemoryCluster>> {
+    pub fn cluster(&self) -> Option<Arc<TestCluster>> {
         self.cluster.lock().unwrap().clone()
     }
 
-    pub fn set_cluster(&self, cluster: MemoryCluster) {
+    pub fn set_cluster(&self, cluster: TestCluster) {
         *self.cluster.lock().unwrap() = Some(Arc::new(cluster));
     }
 
@@ -121,9 +121,11 @@ impl MemoryNode {
         *self.place.lock().unwrap() = Some(place);
     }
 
-    /// Gives each of the cluster's current tasks a running container on this node.
-    pub fn run_tasks(&self) {
-        let state = self.cluster().unwrap().now();
+    /// Waits for the cluster's only task, and gives it a running container on this node.
+    pub async fn run_task(&self) {
+        let cluster = self.cluster().unwrap();
+        cluster.running(1).await;
+        let state = cluster.now();
         let mut containers = self.containers.lock().unwrap();
         containers.clear();
         containers.extend(
@@ -197,6 +199,22 @@ impl MemoryNode {
 }
 
 impl Membership for MemoryNode {
+    fn volume_need(&self, _: &str) -> Option<String> {
+        None
+    }
+
+    fn route_traffic(&self) -> BoxFuture<'_, Vec<shoal_types::metrics::RouteTraffic>> {
+        std::future::ready(Vec::new()).boxed()
+    }
+
+    fn traffic_warnings(&self) -> Vec<String> {
+        Vec::new()
+    }
+
+    fn fault(&self) -> Option<shoal_types::object::NodeFault> {
+        None
+    }
+
     fn doctor(&self) -> BoxFuture<'_, Diagnosis> {
         let diagnosis = Diagnosis {
             has_left: false,
@@ -231,7 +249,7 @@ impl Membership for MemoryNode {
             node_addr: state.node(&cluster.node).unwrap().status.addr.clone(),
             leader: cluster.leader(),
             managers: managers.collect(),
-            control: Some(cluster as Arc<dyn Control>),
+            control: Some(cluster.control()),
             reachability: self.reachability.lock().unwrap().clone(),
             trust_root: TRUST_ROOT.to_owned(),
             rotating_roots: BTreeMap::new(),
@@ -244,9 +262,9 @@ impl Membership for MemoryNode {
 
     fn init(&self, request: InitRequest) -> BoxFuture<'_, Result<NodeId>> {
         async move {
-            let node = NodeId::from_random(random());
-            let cluster = MemoryCluster::new(node, request.task_history_limit);
-            *self.cluster.lock().unwrap() = Some(Arc::new(cluster));
+            let cluster = TestCluster::start(request.task_history_limit, None).await;
+            let node = cluster.node;
+            self.set_cluster(cluster);
             Ok(node)
         }
         .boxed()
@@ -298,7 +316,7 @@ impl Membership for MemoryNode {
         .boxed()
     }
 
-    fn control(&self) -> Option<Arc<dyn Control>> {
+    fn control(&self) -> Option<Control> {
         match self.swarm() {
             SwarmState::Active(swarm) => swarm.control,
             _ => None,

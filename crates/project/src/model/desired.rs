@@ -113,7 +113,7 @@ impl Desired {
     }
 
     /// Whether the service `name` is no longer in the Compose files.
-    pub(crate) fn is_obsolete(&self, name: &str) -> bool {
+    pub fn is_obsolete(&self, name: &str) -> bool {
         !self.has_service(name) && !self.spared.contains(name)
     }
 

@@ -65,11 +65,7 @@ impl ProviderGate {
             groups: account.groups,
             was_admin: false,
         };
-        let control = self
-            .0
-            .manager()?
-            .storage()
-            .ok_or_else(ApiError::not_a_manager)?;
+        let control = self.0.manager()?;
         if control.sign_in(&provider, address, &person, login).await? {
             return Ok(text);
         }

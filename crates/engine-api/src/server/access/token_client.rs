@@ -87,7 +87,10 @@ impl TokenClient {
 
     fn find(&self, digest: &[u8; 32]) -> ApiResult<Arc<Token>> {
         // Until a restarted manager has replayed its log, its state may contain revoked tokens.
-        let control = self.membership.control().filter(|c| c.is_caught_up());
+        let control = self
+            .membership
+            .control()
+            .filter(shoal_manager::Control::is_caught_up);
         let control = control.ok_or_else(|| {
             ApiError::unavailable("this node cannot check tokens now: use another manager")
         })?;

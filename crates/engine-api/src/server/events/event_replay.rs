@@ -55,7 +55,7 @@ impl Replay {
     /// Returns the stored events and then new ones, until `end` completes and no stored event is left.
     pub(in crate::server) async fn start(
         self,
-        control: &dyn Control,
+        control: &Control,
         end: BoxFuture<'static, ()>,
     ) -> ApiResult<BoxStream<'static, Event>> {
         let start = match (self.after, self.since) {
@@ -68,12 +68,10 @@ impl Replay {
             (None, Some(_)) => Version(0),
             (None, None) => control.local_state().version(),
         };
-        let Some(commits) = control.commits_after(start) else {
-            return Ok(stream::empty().boxed());
-        };
+
         let reader = Reader {
             replay: self,
-            commits,
+            commits: control.changes_after(start),
             end,
             is_first: true,
         };
@@ -96,13 +94,10 @@ impl Replay {
 }
 
 /// Fails if the cursor is ahead of this manager, because the stream would silently skip the events up to it.
-async fn wait_for(control: &dyn Control, cursor: Cursor) -> ApiResult<()> {
-    let is_known = || control.local_state().version() >= cursor.version;
-    let mut changes = control.changes();
-    let caught_up = async { while !is_known() && changes.next().await.is_some() {} };
-    // The check below covers the timeout.
-    let _ = timeout(CATCH_UP_TIMEOUT, caught_up).await;
-    if is_known() {
+async fn wait_for(control: &Control, cursor: Cursor) -> ApiResult<()> {
+    let mut states = control.watch();
+    let caught_up = states.wait_for(|state| state.version() >= cursor.version);
+    if let Ok(Ok(_)) = timeout(CATCH_UP_TIMEOUT, caught_up).await {
         return Ok(());
     }
     let message = "this manager has not reached the cursor: it is cut off from the leader, or the cursor is from another cluster";

@@ -14,18 +14,20 @@ use futures_util::{
 };
 use parking_lot::Mutex;
 use shoal_engine::clock::now;
+use shoal_manager::{Commit, Commits, RecvError};
 use shoal_types::{NodeId, Timestamp};
 use tokio::{
     sync::{broadcast, mpsc, oneshot},
     time::{Duration, sleep},
 };
+use tokio_stream::wrappers::WatchStream;
 
 use super::{
     container_events::local_event,
-    swarm_events::{leader_changed, of_change},
+    swarm_events::{leader_changed, of_commit},
 };
 use crate::{
-    swarm::{Changes, Membership, SwarmState},
+    swarm::{Membership, SwarmState},
     wire::Event,
 };
 
@@ -149,7 +151,7 @@ struct Recorder {
     journal: Weak<Journal>,
     /// A manager that starts replays its commits, which must not produce events.
     began: Timestamp,
-    swarm: Option<Changes>,
+    swarm: Option<Commits>,
     /// Wakes when the leader may have changed.
     leadership: BoxStream<'static, ()>,
     leader: Option<NodeId>,
@@ -169,10 +171,12 @@ impl Recorder {
             // answered after them.
             tokio::select! {
                 biased;
-                change = next(&mut self.swarm) => match change {
-                    Some(change) if change.at < self.began => {}
-                    Some(change) => self.record(of_change(&change)),
-                    None => {
+                commit = next(&mut self.swarm) => match commit {
+                    Ok(commit) if commit.at < self.began => {}
+                    Ok(commit) => self.record(of_commit(&commit)),
+                    // As in Docker, a slow reader loses the events that it missed.
+                    Err(RecvError::Lagged { .. }) => {}
+                    Err(RecvError::Closed) => {
                         self.swarm = None;
                         self.leadership = stream::pending().boxed();
                         self.leader = None;
@@ -207,7 +211,8 @@ impl Recorder {
             && let Some(control) = swarm.control
         {
             self.swarm = Some(control.changes());
-            self.leadership = control.leadership().chain(stream::pending()).boxed();
+            let changes = WatchStream::new(control.leadership()).map(drop);
+            self.leadership = changes.chain(stream::pending()).boxed();
         }
     }
 
@@ -231,9 +236,9 @@ impl Recorder {
     }
 }
 
-async fn next(changes: &mut Option<Changes>) -> Option<crate::swarm::Change> {
-    match changes {
-        Some(changes) => changes.next().await,
+async fn next(commits: &mut Option<Commits>) -> Result<Arc<Commit>, RecvError> {
+    match commits {
+        Some(commits) => commits.recv().await,
         None => std::future::pending().await,
     }
 }

@@ -92,7 +92,7 @@ pub(crate) async fn events(
         None => backend.membership.control().filter(|_| replay.with_tasks),
     };
     let replayed = match &control {
-        Some(control) => replay.start(&**control, deadline(end).boxed()).await?,
+        Some(control) => replay.start(control, deadline(end).boxed()).await?,
         None => stream::empty().boxed(),
     };
     // A replay replaces the journal's events from commits.

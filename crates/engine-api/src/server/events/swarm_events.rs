@@ -1,6 +1,6 @@
 //! Derives swarm events from commits and leader changes (moby `daemon/cluster/noderunner.go`).
 
-use shoal_manager::ObjectChange;
+use shoal_manager::{Commit, ObjectChange};
 use shoal_types::{
     NodeId, Timestamp, Version,
     object::{AnyNamed, Certificate, Node, Service, Task, TaskSlot},
@@ -8,19 +8,16 @@ use shoal_types::{
 };
 
 use super::container_events::new_event;
-use crate::{
-    swarm::Change,
-    wire::{Event, Map, Time},
-};
+use crate::wire::{Event, Map, Time};
 
 pub(in crate::server) const SERVICE_NAME: &str = "com.docker.swarm.service.name";
 pub(in crate::server) const SERVICE_ID: &str = "com.docker.swarm.service.id";
 pub(in crate::server) const NODE_ID: &str = "com.docker.swarm.node.id";
 
 /// Returns the events of one commit. As in Docker, tasks and the cluster object have none.
-pub(in crate::server) fn of_change(change: &Change) -> Vec<Event> {
-    let objects = change.objects.iter().enumerate();
-    of_objects(change.version, change.at, objects, false)
+pub(in crate::server) fn of_commit(commit: &Commit) -> Vec<Event> {
+    let objects = commit.changes.iter().enumerate();
+    of_objects(commit.version, commit.at, objects, false)
 }
 
 /// Returns the events of a commit's changes, which come with their positions in the commit.

@@ -13,13 +13,14 @@ use futures_util::{
 use shoal_engine::{LogRecord, clock::now, runtime::Stream as OutputStream};
 use shoal_manager::State;
 use shoal_types::{ServiceId, TaskId, TaskState, Timestamp, object::Task, wire::LogOptions};
+use tokio::sync::watch;
 
 use super::{
     details,
     lines::{Line, Lines, error_text, lines},
     relay, resume,
 };
-use crate::swarm::{Changes, Control, LogRecords, Membership, Result, SwarmError};
+use crate::swarm::{LogRecords, Membership, Result, SwarmError};
 
 /// Opens the records of tasks.
 #[derive(Clone)]
@@ -152,33 +153,20 @@ pub(super) fn in_order(streams: Vec<Lines>) -> impl Stream<Item = Result<Line>> 
 /// Also follows new tasks, until the service is removed and its tasks have ended.
 pub(super) fn follow(
     mut merge: Merge,
-    control: Arc<dyn Control>,
-    changes: Changes,
+    states: watch::Receiver<Arc<State>>,
 ) -> impl Stream<Item = Result<Line>> + Send {
     // All lines of a task that starts later are new.
     merge.request.tail = None;
     stream::unfold(
-        (merge, control, Some(changes)),
-        |(mut merge, control, mut changes)| async move {
+        (merge, Some(states)),
+        |(mut merge, mut states)| async move {
             loop {
-                let watching = changes.is_some();
-                let quiet = merge.open.is_empty();
-                if quiet && !watching {
-                    return None;
-                }
                 // Cancel-safe: both take an item only when they return it.
                 tokio::select! {
-                    Some(line) = merge.open.next(), if !quiet => {
-                        return Some((line, (merge, control, changes)));
-                    }
-                    change = next_change(&mut changes), if watching => {
-                        if change.is_none() {
-                            changes = None;
-                            continue;
-                        }
-                        let state = control.local_state();
+                    Some(line) = merge.open.next() => return Some((line, (merge, states))),
+                    Some(state) = next_state(&mut states) => {
                         if state.service(&merge.service).is_none() {
-                            changes = None;
+                            states = None;
                         }
                         for task in with_output(&state, merge.service) {
                             if let Some(lines) = merge.open(task).await {
@@ -186,15 +174,17 @@ pub(super) fn follow(
                             }
                         }
                     }
-                    else => {}
+                    else => return None,
                 }
             }
         },
     )
 }
 
-async fn next_change(changes: &mut Option<Changes>) -> Option<crate::swarm::Change> {
-    changes.as_mut()?.next().await
+async fn next_state(states: &mut Option<watch::Receiver<Arc<State>>>) -> Option<Arc<State>> {
+    let states = states.as_mut()?;
+    states.changed().await.ok()?;
+    Some(states.borrow_and_update().clone())
 }
 
 /// Returns the tasks of a service, except those on nodes that were removed.

@@ -64,7 +64,7 @@ fn leader_changed(membership: Arc<dyn Membership>) -> impl Future<Output = ()> +
     let first = leader();
     async move {
         if let Some(mut changes) = changes {
-            while changes.next().await.is_some() && leader() == first {}
+            while leader() == first && changes.changed().await.is_ok() {}
         }
     }
 }

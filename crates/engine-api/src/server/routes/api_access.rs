@@ -2,7 +2,6 @@
 
 use shoal_manager::projects::stacks::is_down;
 
-use super::volume_snapshots::storage;
 use crate::{
     server::{backend::Backend, body::Json, error::ApiResult},
     wire,
@@ -34,6 +33,6 @@ pub(crate) async fn inspect(backend: Backend) -> ApiResult<Json<wire::ApiAccess>
 }
 
 pub(crate) async fn update(backend: Backend, Json(access): Json<wire::ApiAccess>) -> ApiResult<()> {
-    let manager = storage(&backend)?;
+    let manager = backend.manager()?;
     Ok(manager.set_api_port(access.port).await?)
 }

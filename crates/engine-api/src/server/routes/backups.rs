@@ -17,7 +17,6 @@ use shoal_types::{
     wire::backup::{Progress, Target},
 };
 
-use super::volume_snapshots::storage;
 use crate::{
     server::{
         backend::Backend,
@@ -185,7 +184,7 @@ pub(crate) async fn verify(
 }
 
 fn backups(backend: &Backend) -> ApiResult<Backups> {
-    storage(backend).map(Backups::new)
+    backend.manager().map(Backups::new)
 }
 
 fn settings(state: &State, setup: wire::BackupSetup) -> ApiResult<BackupSettings> {

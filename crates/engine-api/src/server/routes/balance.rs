@@ -4,14 +4,13 @@ use axum::extract::Path;
 use shoal_engine::clock::now;
 use shoal_manager::balance::{self, Method};
 
-use super::volume_snapshots::storage;
 use crate::{
     server::{backend::Backend, body::Json, error::ApiResult, find, query::Query},
     wire,
 };
 
 pub(crate) async fn plan(backend: Backend) -> ApiResult<Json<wire::BalancePlan>> {
-    let control = storage(&backend)?;
+    let control = backend.manager()?;
     let state = control.state().await?;
     let plan = balance::plan(&state, &control.usage(), now());
 
@@ -56,7 +55,7 @@ pub(crate) async fn move_task(
     Path(reference): Path<String>,
     query: Query,
 ) -> ApiResult<()> {
-    let control = storage(&backend)?;
+    let control = backend.manager()?;
     let state = control.state().await?;
     let (task, node) = (
         find::task(&state, &reference)?.id,

@@ -18,7 +18,7 @@ use crate::{
         access::auth::Caller,
         backend::Backend,
         body::Json,
-        error::{ApiError, ApiResult, invalid},
+        error::{ApiResult, invalid},
     },
     wire,
 };
@@ -65,8 +65,7 @@ pub(crate) async fn accept(
 
     let manager = backend.manager()?;
     manager.state().await?;
-    let leader = manager.storage().ok_or_else(ApiError::not_the_leader)?;
-    let verdict = leader
+    let verdict = manager
         .check_project(
             &stack,
             &Request {

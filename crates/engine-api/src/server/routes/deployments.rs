@@ -176,7 +176,7 @@ pub(crate) async fn acquire(
     super::holds::check_client(&state, &headers, &spec.name)?;
     let requester = caller
         .followed()
-        .and_then(|stack| backend.manager().ok()?.storage()?.follow_requester(stack));
+        .and_then(|stack| backend.manager().ok()?.follow_requester(stack));
     let request = LeaseRequest::Acquire(Acquisition {
         action: spec.action,
         is_admin: caller.is_admin(),

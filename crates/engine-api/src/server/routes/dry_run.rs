@@ -128,10 +128,7 @@ pub(super) async fn check(
     }
     // The caller may deploy all named services now, so it may also learn where they are.
     if found.is_empty() && !names.is_empty() {
-        let groups = match backend.manager()?.storage() {
-            Some(control) => control.plan_groups(&run, &names),
-            None => run.groups(&names),
-        };
+        let groups = backend.manager()?.plan_groups(&run, &names);
         forecast(&mut verdict, &state, &run, &names, groups);
         if request.checks_placement && caller.confinement().is_none() {
             found = placement::problems(&backend, &run, &names, &request.node_labels).await;

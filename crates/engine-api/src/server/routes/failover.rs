@@ -3,7 +3,7 @@
 use axum::extract::Path;
 use shoal_manager::FailoverRequest;
 
-use super::{swarm_volumes::volume_node, volume_snapshots::storage};
+use super::swarm_volumes::volume_node;
 use crate::{
     server::{backend::Backend, body::Json, error::ApiResult, find, query::Query},
     wire,
@@ -14,7 +14,7 @@ pub(crate) async fn start(
     Path(name): Path<String>,
     query: Query,
 ) -> ApiResult<Json<wire::VolumeFailover>> {
-    let manager = storage(&backend)?;
+    let manager = backend.manager()?;
     let state = manager.basis().await?;
     let home = state.volume(&name).and_then(|volume| volume.body.home);
     let request = FailoverRequest {

@@ -15,7 +15,6 @@ use shoal_types::{
 use super::{
     deployments::{check_stack, check_text, recorded_spec},
     stacks::lifetime_request,
-    volume_snapshots::storage,
 };
 use crate::{
     server::{
@@ -39,7 +38,7 @@ pub(crate) async fn create(
     query: Query,
     Json(body): Json<wire::ForkRequest>,
 ) -> ApiResult<Json<wire::ForkStatus>> {
-    let control = storage(&backend)?;
+    let control = backend.manager()?;
     let state = control.state().await?;
     let request = request(&state, &caller, &name, body)?;
 
@@ -148,7 +147,7 @@ pub(crate) async fn renew(
     Path(name): Path<String>,
 ) -> ApiResult<StatusCode> {
     check_stack(&caller, "name", &name)?;
-    Box::pin(storage(&backend)?.renew_fork(&name)).await?;
+    Box::pin(backend.manager()?.renew_fork(&name)).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 

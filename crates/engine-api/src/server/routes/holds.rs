@@ -8,7 +8,6 @@ use shoal_types::{
     release::{FLOOR, Release},
 };
 
-use super::volume_snapshots::storage;
 use crate::server::{
     backend::Backend,
     body::Json,
@@ -22,13 +21,13 @@ pub(crate) async fn hold(
     Path(id): Path<String>,
     Json(hold): Json<Hold>,
 ) -> ApiResult<()> {
-    let control = storage(&backend)?;
+    let control = backend.manager()?;
     let id = find::service(&*control.basis().await?, &id)?.id;
     Ok(Box::pin(control.hold_service(id, &hold)).await?)
 }
 
 pub(crate) async fn release(backend: Backend, Path(id): Path<String>) -> ApiResult<()> {
-    let control = storage(&backend)?;
+    let control = backend.manager()?;
     let id = find::service(&*control.basis().await?, &id)?.id;
     Ok(Box::pin(control.release_service(id)).await?)
 }

@@ -20,7 +20,6 @@ use shoal_types::{
     wire::LogSearch,
 };
 
-use super::volume_snapshots::storage;
 use crate::{
     server::{
         access::auth::{Caller, Permission},
@@ -45,7 +44,7 @@ pub(crate) async fn search(backend: Backend, caller: Caller, query: Query) -> Ap
         Target::Object(Object { kind, name, stack }),
     )?;
 
-    let manager = storage(&backend)?;
+    let manager = backend.manager()?;
     let state = manager.state().await?;
     let mut found = manager.search_logs(search.clone()).await;
     if let Some(services) = found.services.take() {

@@ -10,7 +10,6 @@ use shoal_manager::{
 };
 use shoal_types::object::{Sensitive, team::Login};
 
-use super::volume_snapshots::storage;
 use crate::{
     server::{
         access::auth::Caller,
@@ -54,7 +53,8 @@ pub(crate) async fn create(
         digest: text.digest(),
         expires_at: caller.expires_at().map_or(longest, |end| end.min(longest)),
     };
-    storage(&backend)?
+    backend
+        .manager()?
         .update_token(id, &|token| {
             if !caller.has_text_of(token) {
                 return Err(ControlError::Precondition {
@@ -79,7 +79,8 @@ pub(crate) async fn end(backend: Backend, caller: Caller) -> ApiResult<()> {
             "this request was not sent with a login: revoke a token with shoal token rm",
         ));
     };
-    Ok(storage(&backend)?
+    Ok(backend
+        .manager()?
         .update_token(id, &|token| {
             token.extensions.logins.retain(|own| own.digest != digest);
             Ok(())

@@ -9,7 +9,7 @@ use shoal_types::{
     spec::{Cidr, Route, STACK_LABEL, pages},
 };
 
-use super::{deployments::check_stack, traffic::services_of, volume_snapshots::storage};
+use super::{deployments::check_stack, traffic::services_of};
 use crate::{
     server::{
         access::auth::Caller,
@@ -46,8 +46,8 @@ pub(crate) async fn start(
         .iter()
         .flat_map(|service| gaps(&state, service, &body))
         .collect();
-    Box::pin(storage(&backend)?.set_maintenance(&stack, Some(&body))).await?;
-    confirm(&*manager, changed).await
+    Box::pin(backend.manager()?.set_maintenance(&stack, Some(&body))).await?;
+    confirm(&manager, changed).await
 }
 
 pub(crate) async fn end(
@@ -60,8 +60,8 @@ pub(crate) async fn end(
     let state = manager.state().await?;
     let changed = describe(&state, &stack)?;
 
-    Box::pin(storage(&backend)?.set_maintenance(&stack, None)).await?;
-    confirm(&*manager, changed).await
+    Box::pin(backend.manager()?.set_maintenance(&stack, None)).await?;
+    confirm(&manager, changed).await
 }
 
 pub(super) fn show((stack, maintenance): (&str, &MaintenanceMode)) -> wire::Maintenance {
@@ -165,11 +165,10 @@ fn gaps(state: &State, service: &Service, body: &MaintenanceState) -> Vec<String
 
 /// Waits for the routers, also if nothing has changed: an earlier request may have timed out.
 async fn confirm(
-    manager: &dyn Control,
+    manager: &Control,
     mut changed: wire::MaintenanceChanged,
 ) -> ApiResult<Json<wire::MaintenanceChanged>> {
-    let leader = manager.storage().ok_or_else(ApiError::not_the_leader)?;
-    for node in leader.await_routers().await {
+    for node in manager.await_routers().await {
         let name = &node.description.hostname;
         if node.status.state == NodeState::Down {
             changed.warnings.push(format!(

@@ -148,12 +148,13 @@ pub(crate) async fn update<K: Resource>(
         confinement.labels(K::KIND, &new.labels)?;
     }
     K::admit(&new)?;
-    let write = if new.id == old.id {
-        manager.update_named(version, new.into())
+    if new.id == old.id {
+        manager.update_named(version, new.into()).await?;
     } else {
-        manager.replace_named(version, K::erase(old.clone()), validated(new)?)
-    };
-    Ok(write.await?)
+        let (old, new) = (K::erase(old.clone()), validated(new)?);
+        manager.replace_named(version, old, new).await?;
+    }
+    Ok(())
 }
 
 pub(crate) async fn remove<K: Resource>(

@@ -101,7 +101,7 @@ pub(crate) async fn create(
     }
 
     let job = manager.create_service(job).await?;
-    let container = timeout(PREPARE_TIME, prepared(&*manager, job)).await;
+    let container = timeout(PREPARE_TIME, prepared(&manager, job)).await;
     Ok(Json(wire::OneOffCreated {
         id: job.to_string(),
         container_id: container.unwrap_or_default(),
@@ -110,7 +110,7 @@ pub(crate) async fn create(
 }
 
 /// Waits for the job's container, and returns its ID. The ID is empty if the task has failed.
-async fn prepared(manager: &dyn Control, job: ServiceId) -> String {
+async fn prepared(manager: &Control, job: ServiceId) -> String {
     loop {
         sleep(POLL_INTERVAL).await;
         let state = manager.local_state();

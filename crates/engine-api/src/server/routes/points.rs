@@ -10,7 +10,6 @@ use shoal_types::object::{Deployer, PointCause, RestorePhase};
 use super::{
     deployments::{check_stack, check_text},
     restore_hazards,
-    volume_snapshots::storage,
 };
 use crate::{
     server::{
@@ -29,7 +28,7 @@ pub(crate) async fn list(
     Path(stack): Path<String>,
 ) -> ApiResult<Json<wire::RestorePointList>> {
     check_stack(&caller, "name", &stack)?;
-    let control = storage(&backend)?;
+    let control = backend.manager()?;
     let state = control.state().await?;
     let (points, error) = Box::pin(control.list_points(&state, &stack)).await;
 
@@ -46,7 +45,7 @@ pub(crate) async fn create(
     query: Query,
 ) -> ApiResult<Json<wire::RestorePointCreated>> {
     check_stack(&caller, "name", &stack)?;
-    let control = storage(&backend)?;
+    let control = backend.manager()?;
     let point = Box::pin(control.take_point(&stack, query.flag("all")))
         .await?
         .unwrap_or_default();
@@ -80,7 +79,7 @@ pub(crate) async fn restore(
         is_data_only: body.data_only,
     };
 
-    let (control, mut hazards) = (storage(&backend)?, Vec::new());
+    let (control, mut hazards) = (backend.manager()?, Vec::new());
     let mut plan = Box::pin(control.plan_restore(&request)).await?;
     if plan.restore.is_none() {
         hazards = restore_hazards::find(&backend, &request, &plan).await?;
@@ -122,7 +121,7 @@ pub(crate) async fn status(
     backend: Backend,
     Path(stack): Path<String>,
 ) -> ApiResult<Json<wire::ProjectRestoreStatus>> {
-    let control = storage(&backend)?;
+    let control = backend.manager()?;
     let state = control.state().await?;
     let record = state.restore_of(&stack);
     let record = record.ok_or_else(|| ApiError::not_found("restore", &stack))?;
@@ -161,7 +160,7 @@ pub(crate) async fn status(
 }
 
 pub(crate) async fn cancel(backend: Backend, Path(stack): Path<String>) -> ApiResult<()> {
-    Ok(storage(&backend)?.cancel_project_restore(&stack).await?)
+    Ok(backend.manager()?.cancel_project_restore(&stack).await?)
 }
 
 fn show(point: Listed) -> wire::RestorePoint {

@@ -7,7 +7,7 @@ use futures_util::FutureExt as _;
 use shoal_manager::{RecoveryPlan, RecoveryRequest, RecoverySource, State};
 use shoal_types::{NodeId, object::RecoveryFile};
 
-use super::{host_paths, swarm_volumes::volume_node, volume_snapshots::storage};
+use super::{host_paths, swarm_volumes::volume_node};
 use crate::{
     server::{
         backend::Backend,
@@ -34,7 +34,7 @@ pub(crate) async fn recover(
     query: Query,
     Json(request): Json<wire::RecoveryRequest>,
 ) -> ApiResult<Json<wire::RecoveryPlan>> {
-    let manager = storage(&backend)?;
+    let manager = backend.manager()?;
     let node = backend.managed_swarm()?.node;
     let file = RecoveryFile::parse(request.recovery_file.0.as_bytes());
     let request = RecoveryRequest {

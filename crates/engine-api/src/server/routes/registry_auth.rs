@@ -10,7 +10,6 @@ use shoal_types::{
     spec::{ServiceSpec, check_stack_name, stack_of},
 };
 
-use super::volume_snapshots::storage;
 use crate::{
     server::{
         access::auth::Caller,
@@ -65,7 +64,7 @@ pub(super) async fn set(
         });
         match place {
             Some((stack, registry)) => {
-                Box::pin(storage(&backend)?.set_login(stack, &registry, Some(&auth))).await?;
+                Box::pin(backend.manager()?.set_login(stack, &registry, Some(&auth))).await?;
             }
             None => drop(manager.set_registry_auth(service.id, version, auth).await?),
         }
@@ -116,14 +115,14 @@ pub(super) async fn log_in(
         ));
     }
 
-    Ok(Box::pin(storage(&backend)?.set_login(&stack, &registry, Some(&auth))).await?)
+    Ok(Box::pin(backend.manager()?.set_login(&stack, &registry, Some(&auth))).await?)
 }
 
 pub(super) async fn log_out(
     backend: Backend,
     Path((stack, registry)): Path<(String, String)>,
 ) -> ApiResult<()> {
-    Ok(Box::pin(storage(&backend)?.set_login(&stack, &registry, None)).await?)
+    Ok(Box::pin(backend.manager()?.set_login(&stack, &registry, None)).await?)
 }
 
 /// A personal login must not replace the project's, which may have fewer rights.

@@ -20,7 +20,6 @@ use shoal_types::{
 };
 use tokio::time::{Instant, sleep, timeout};
 
-use super::volume_snapshots::storage;
 use crate::{
     server::{
         backend::Backend,
@@ -102,7 +101,7 @@ pub(crate) async fn step(
     query: Query,
     Json(request): Json<wire::RetireRequest>,
 ) -> ApiResult<Json<wire::RetirePlan>> {
-    let control = storage(&backend)?;
+    let control = backend.manager()?;
     let (state, is_dry) = (control.state().await?, query.flag("dryRun"));
     if let Some(plan) = ended(&state, &reference) {
         return Ok(Json(plan));
@@ -203,7 +202,7 @@ async fn inspect(
     node: &Node,
 ) -> ApiResult<(Option<Inventory>, Vec<String>)> {
     let mut losses = Vec::new();
-    let backups = Backups::new(storage(backend)?);
+    let backups = Backups::new(backend.manager()?);
     if let Some(path) = backups.unshared_directory(node.id).await {
         losses.push(format!("the backups are in {path}, which another node cannot use. Share that directory with all nodes, or change the target"));
     }
@@ -240,7 +239,7 @@ async fn lasting_snapshots(
     state: &State,
     node: &Node,
 ) -> ApiResult<Vec<String>> {
-    let (control, mut losses) = (storage(backend)?, Vec::new());
+    let (control, mut losses) = (backend.manager()?, Vec::new());
     let copies = node.description.extensions.volumes.keys();
     let protected = state
         .volumes()

@@ -22,7 +22,6 @@ use super::{
     images::cluster::{is_substituted, is_token_build, pin_newest_build, set_origin},
     registry_auth::add_login,
     route_labels,
-    volume_snapshots::storage,
 };
 use crate::{
     convert,
@@ -241,7 +240,7 @@ pub(crate) async fn create(
     add_login(&state, &headers, None, &mut spec);
     super::stacks::admit(&backend, &caller, &state, &spec).await?;
     let id = match holds::of_creation(&query)? {
-        Some(hold) => Box::pin(storage(&backend)?.create_held_service(spec, &hold)).await?,
+        Some(hold) => Box::pin(backend.manager()?.create_held_service(spec, &hold)).await?,
         None => manager.create_service(spec).await?,
     };
     let created = wire::ServiceCreated {
@@ -356,7 +355,7 @@ pub(crate) async fn update(
         caller.complete(&state, Some(&service.spec), &mut spec);
         add_login(&state, &headers, Some(&service.spec), &mut spec);
         if service.extensions.held.is_some() {
-            let (control, on_hold) = (storage(&backend)?, holds::of_update(&query)?);
+            let (control, on_hold) = (backend.manager()?, holds::of_update(&query)?);
             Box::pin(control.update_held_service(service.id, version, spec, on_hold)).await?;
         } else {
             manager.update_service(service.id, version, spec).await?;

@@ -82,10 +82,7 @@ pub(crate) async fn remove(
     query: Query,
 ) -> ApiResult<StatusCode> {
     check_stack(&caller, "name", &name)?;
-    let manager = backend
-        .manager()?
-        .storage()
-        .ok_or_else(ApiError::not_a_manager)?;
+    let manager = backend.manager()?;
     let remover = remover(&manager.local_state(), &caller)?;
     let accepted: Vec<String> = query.all("accept").map(str::to_owned).collect();
     manager.remove_stack(&name, remover, &accepted).await?;
@@ -153,10 +150,9 @@ pub(super) async fn admit(
     state: &State,
     spec: &ServiceSpec,
 ) -> ApiResult<()> {
-    if let Some(stack) = stack_of(&spec.labels)
-        && let Some(manager) = backend.manager()?.storage()
-    {
-        manager
+    if let Some(stack) = stack_of(&spec.labels) {
+        backend
+            .manager()?
             .admit_to_stack(stack, limit(state, caller)?.is_some())
             .await?;
     }

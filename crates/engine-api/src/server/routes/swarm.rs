@@ -3,10 +3,7 @@
 use axum::{Extension, response::Response};
 use shoal_types::format::FeatureLevel;
 
-use super::{
-    swarm_input::{init_request, join_request, settings},
-    volume_snapshots::storage,
-};
+use super::swarm_input::{init_request, join_request, settings};
 use crate::{
     convert,
     server::{
@@ -178,7 +175,7 @@ pub(crate) async fn update(
             match control.rotate(version, which).await {
                 // The client did not choose this version, so a conflict is retried.
                 Err(ControlError::OutOfSequence { .. }) => {}
-                done => return done,
+                done => return done.map(drop),
             }
         }
     };
@@ -190,7 +187,7 @@ pub(crate) async fn update(
 }
 
 pub(crate) async fn reset_clock(backend: Backend) -> ApiResult<()> {
-    Ok(Box::pin(storage(&backend)?.reset_clock()).await?)
+    Ok(Box::pin(backend.manager()?.reset_clock()).await?)
 }
 
 /// The key is empty if autolock is disabled.

@@ -9,7 +9,7 @@ use shoal_types::{
     object::{NodeState, VolumeState},
 };
 
-use super::{volume_protection::VolumeFacts, volume_snapshots::storage};
+use super::volume_protection::VolumeFacts;
 use crate::{
     server::{
         backend::Backend,
@@ -63,7 +63,7 @@ pub(crate) async fn start_move(
     query: Query,
 ) -> ApiResult<()> {
     let to = target(&backend, &query).await?;
-    Box::pin(storage(&backend)?.move_volume(&name, to)).await?;
+    Box::pin(backend.manager()?.move_volume(&name, to)).await?;
     Ok(())
 }
 
@@ -73,12 +73,12 @@ pub(crate) async fn set_home(
     query: Query,
 ) -> ApiResult<()> {
     let home = target(&backend, &query).await?;
-    Box::pin(storage(&backend)?.set_volume_home(&name, home)).await?;
+    Box::pin(backend.manager()?.set_volume_home(&name, home)).await?;
     Ok(())
 }
 
 pub(crate) async fn release(backend: Backend, Path(name): Path<String>) -> ApiResult<()> {
-    Box::pin(storage(&backend)?.release_volume(&name)).await?;
+    Box::pin(backend.manager()?.release_volume(&name)).await?;
     Ok(())
 }
 
@@ -97,7 +97,7 @@ pub(crate) async fn gather(
     let merges = if query.flag("dryRun") {
         plan_merge(&state, &name).map_err(|error| ApiError::bad_request(error.to_string()))?
     } else {
-        Box::pin(storage(&backend)?.gather_volume(&name)).await?
+        Box::pin(backend.manager()?.gather_volume(&name)).await?
     };
     let plans = merges.into_iter().map(|merge| wire::VolumeMergePlan {
         name: merge.name,

@@ -12,7 +12,7 @@ use shoal_types::object::{
     team::{Creator, Member, Provider},
 };
 
-use super::{tokens, volume_snapshots::storage};
+use super::tokens;
 use crate::{
     server::{
         access::auth::Caller,
@@ -87,11 +87,12 @@ fn spec(name: &str, grant: &Grant) -> wire::MemberSpec {
 }
 
 pub(crate) async fn set_page(backend: Backend, Json(page): Json<wire::PageSpec>) -> ApiResult<()> {
-    Ok(Box::pin(storage(&backend)?.set_page(&page.host, &page.certificate)).await?)
+    Ok(Box::pin(backend.manager()?.set_page(&page.host, &page.certificate)).await?)
 }
 
 pub(crate) async fn remove_page(backend: Backend) -> ApiResult<()> {
-    Ok(storage(&backend)?
+    Ok(backend
+        .manager()?
         .update_team(&|team| {
             team.page = None;
             Ok(())
@@ -126,7 +127,8 @@ pub(crate) async fn remove_provider(backend: Backend) -> ApiResult<()> {
 }
 
 async fn store_provider(backend: &Backend, provider: Option<Provider>) -> ApiResult<()> {
-    Ok(storage(backend)?
+    Ok(backend
+        .manager()?
         .update_team(&|team| {
             team.provider.clone_from(&provider);
             Ok(())
@@ -242,7 +244,8 @@ pub(crate) async fn add(
         tokens::creator(&state, &caller, query.text("user"))?,
     )?;
 
-    storage(&backend)?
+    backend
+        .manager()?
         .update_team(&|own| team::add(own, &name, &member, query.flag("replace")))
         .await?;
     Ok(Json(effects))
@@ -263,7 +266,8 @@ pub(crate) async fn remove(
     Path(name): Path<String>,
 ) -> ApiResult<Json<wire::MemberChange>> {
     let effects = removal(backend.clone(), Path(name.clone())).await?;
-    storage(&backend)?
+    backend
+        .manager()?
         .remove_member(&team::member_name(&name).unwrap_or(name))
         .await?;
     Ok(effects)

@@ -14,7 +14,7 @@ use shoal_types::{
     object::{AccessRole, Fork, Grant, NamedKind, Token, TokenState, kind, team::Creator},
 };
 
-use super::{deployments::check_text, logins, named::validated, stacks, volume_snapshots::storage};
+use super::{deployments::check_text, logins, named::validated, stacks};
 use crate::{
     convert::{self, SpecError},
     server::{
@@ -180,7 +180,8 @@ pub(crate) async fn remove(backend: Backend, Path(id): Path<String>) -> ApiResul
     let state = manager.basis().await?;
     let token = find::named::<kind::Token>(&state, &id)?.clone();
     if token.extensions.person.is_some() {
-        storage(&backend)?
+        backend
+            .manager()?
             .update_token(token.id, &|own| {
                 own.extensions.logins.clear();
                 Ok(())
@@ -225,7 +226,8 @@ pub(crate) async fn record_use(backend: Backend, caller: Caller) -> ApiResult<()
     let Some(id) = caller.token_id() else {
         return Ok(());
     };
-    Ok(storage(&backend)?
+    Ok(backend
+        .manager()?
         .update_token(id, &|token| {
             if last_use::is_outdated(token) {
                 token.extensions.used_at = Some(now());

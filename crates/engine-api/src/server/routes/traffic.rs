@@ -10,12 +10,7 @@ use shoal_types::{
 
 use super::{deployments::check_stack, services};
 use crate::{
-    server::{
-        access::auth::Caller,
-        backend::Backend,
-        body::Json,
-        error::{ApiError, ApiResult},
-    },
+    server::{access::auth::Caller, backend::Backend, body::Json, error::ApiResult},
     wire,
 };
 
@@ -61,8 +56,7 @@ pub(crate) async fn responses(
         }
     }
 
-    let leader = manager.storage().ok_or_else(ApiError::not_the_leader)?;
-    for (node, totals) in leader.read_routers().await {
+    for (node, totals) in manager.read_routers().await {
         let counts = members.iter().filter_map(|service| {
             let total = totals.as_ref()?.get(&service.id)?;
             let (requests, errors) = (total.requests, total.errors);

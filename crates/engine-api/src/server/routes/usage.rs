@@ -8,7 +8,6 @@ use shoal_types::{
     wire::Period,
 };
 
-use super::volume_snapshots::storage;
 use crate::{
     server::{
         backend::Backend,
@@ -46,7 +45,7 @@ pub(crate) async fn service_history(
     query: Query,
 ) -> ApiResult<Json<wire::UsageHistory>> {
     let period = period(&query)?;
-    let manager = storage(&backend)?;
+    let manager = backend.manager()?;
     let service = find::service(&manager.local_state(), &id)?.id;
     let collected = manager.service_history(service, period).await;
     Ok(Json(wire::UsageHistory {

@@ -65,8 +65,7 @@ pub(crate) async fn update(
         decision.authorize(&state, confinement)?;
     }
 
-    let control = manager.storage().ok_or_else(ApiError::not_a_manager)?;
-    let changed = control.change_variables(decision).await;
+    let changed = manager.change_variables(decision).await;
     let state = manager.state().await?;
     // A concurrent request may have left nothing to do.
     if changed.is_err() && !decide(&state, &caller, &query, body)?.is_empty() {

@@ -23,7 +23,7 @@ pub(crate) async fn list(
     backend: Backend,
     Path(name): Path<String>,
 ) -> ApiResult<Json<wire::SnapshotList>> {
-    let control = storage(&backend)?;
+    let control = backend.manager()?;
     let listed = control.volume_snapshots(&name).await?;
     Ok(Json(show(&control.local_state(), listed)))
 }
@@ -34,7 +34,7 @@ pub(crate) async fn create(
     Path(name): Path<String>,
     Json(request): Json<wire::SnapshotCreate>,
 ) -> ApiResult<Json<Vec<wire::VolumeSnapshot>>> {
-    let control = storage(&backend)?;
+    let control = backend.manager()?;
     let created = if !request.before_migration {
         // These snapshots never expire, and only an administrator can remove them.
         caller.authorize(Permission::Admin, Target::Cluster)?;
@@ -53,7 +53,7 @@ pub(crate) async fn remove(
     backend: Backend,
     Path((name, snapshot)): Path<(String, String)>,
 ) -> ApiResult<()> {
-    Ok(storage(&backend)?.remove_snapshot(&name, &snapshot).await?)
+    Ok(backend.manager()?.remove_snapshot(&name, &snapshot).await?)
 }
 
 /// Starts a restore, and returns without waiting for it.
@@ -63,7 +63,7 @@ pub(crate) async fn restore(
     query: Query,
     Json(body): Json<wire::RestoreRequest>,
 ) -> ApiResult<Json<wire::RestorePlan>> {
-    let control = storage(&backend)?;
+    let control = backend.manager()?;
     let state = control.basis().await?;
     let request = RestoreRequest {
         target: if body.target.is_empty() {
@@ -108,7 +108,7 @@ pub(crate) async fn restore_status(
     backend: Backend,
     Path(name): Path<String>,
 ) -> ApiResult<Json<wire::RestoreStatus>> {
-    let control = storage(&backend)?;
+    let control = backend.manager()?;
     let state = control.state().await?;
     let volume = state
         .volume(&name)
@@ -144,14 +144,7 @@ pub(crate) async fn restore_status(
 }
 
 pub(crate) async fn cancel_restore(backend: Backend, Path(name): Path<String>) -> ApiResult<()> {
-    Ok(storage(&backend)?.cancel_restore(&name).await?)
-}
-
-pub(super) fn storage(backend: &Backend) -> ApiResult<shoal_manager::Control> {
-    backend
-        .manager()?
-        .storage()
-        .ok_or_else(ApiError::not_a_manager)
+    Ok(backend.manager()?.cancel_restore(&name).await?)
 }
 
 fn show(state: &State, mut listed: Snapshots) -> wire::SnapshotList {

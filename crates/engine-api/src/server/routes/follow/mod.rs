@@ -15,10 +15,7 @@ use self::{
     request::{check_count, settings},
     response::{show, show_report},
 };
-use super::{
-    deployments::{check_stack, check_text},
-    volume_snapshots::storage,
-};
+use super::deployments::{check_stack, check_text};
 use crate::{
     server::{
         access::{auth::Caller, redact},
@@ -40,9 +37,9 @@ pub(crate) async fn status(
     if !caller.sees_stack(Some(&stack)) {
         return Err(ApiError::not_found("stack", &stack));
     }
-    let mut status = show(&storage(&backend)?, &stack).await?;
+    let mut status = show(&backend.manager()?, &stack).await?;
 
-    let state = storage(&backend)?.local_state();
+    let state = backend.manager()?.local_state();
     status.logins = follow::of(&state, &stack)
         .iter()
         .flat_map(|own| own.logins.keys())
@@ -77,7 +74,7 @@ pub(crate) async fn keys(
     Path(stack): Path<String>,
     Json(body): Json<wire::FollowRequest>,
 ) -> ApiResult<Json<wire::FollowKeys>> {
-    let (git, fingerprint) = settings(&storage(&backend)?, &stack, body).await?;
+    let (git, fingerprint) = settings(&backend.manager()?, &stack, body).await?;
     Ok(Json(wire::FollowKeys {
         deploy_key: git
             .credentials
@@ -94,7 +91,7 @@ pub(crate) async fn plan(
     Path(stack): Path<String>,
     Json(body): Json<wire::FollowRequest>,
 ) -> ApiResult<Json<wire::UpdateResult>> {
-    let control = storage(&backend)?;
+    let control = backend.manager()?;
     let commit = body.revision.clone();
     let (git, _) = settings(&control, &stack, body).await?;
     let report = Box::pin(control.plan_follow(&stack, &git, commit)).await?;
@@ -107,7 +104,7 @@ pub(crate) async fn start(
     Path(stack): Path<String>,
     Json(body): Json<wire::FollowRequest>,
 ) -> ApiResult<Json<wire::FollowStatus>> {
-    let control = storage(&backend)?;
+    let control = backend.manager()?;
     check_count("Accept", &body.accept)?;
     body.accept
         .iter()
@@ -139,7 +136,7 @@ pub(crate) async fn sync(
         ));
     }
 
-    let control = storage(&backend)?;
+    let control = backend.manager()?;
     let has_decided = body.resume || !body.revision.is_empty();
     if has_decided {
         check_may_decide(&*control.state().await?, &caller, &stack)?;
@@ -163,7 +160,7 @@ pub(crate) async fn plan_sync(
     /// Each plan is a process on the leader.
     static PLANS: Semaphore = Semaphore::const_new(4);
     check_stack(&caller, "name", &stack)?;
-    let control = storage(&backend)?;
+    let control = backend.manager()?;
 
     // A plan builds the commit, which a pause may be meant to prevent.
     let state = control.state().await?;
@@ -213,5 +210,5 @@ pub(crate) async fn end(
     Path(stack): Path<String>,
 ) -> ApiResult<()> {
     check_stack(&caller, "name", &stack)?;
-    Ok(Box::pin(storage(&backend)?.unfollow(&stack)).await?)
+    Ok(Box::pin(backend.manager()?.unfollow(&stack)).await?)
 }

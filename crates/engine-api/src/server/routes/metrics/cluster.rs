@@ -24,9 +24,7 @@ pub(super) fn write(swarm: &ActiveSwarm, out: &mut Exposition) {
     out.family("shoal_raft_is_leader", Gauge, help)
         .sample(&[], u8::from(is_leader));
     let state = control.local_state();
-    if let Some(stats) = control.raft_stats() {
-        raft(stats, &state, out);
-    }
+    raft(control.raft_stats(), &state, out);
     if is_leader {
         let current = control.problems().borrow().clone();
         if let Some(current) = current {

@@ -9,7 +9,6 @@ use axum::{
     extract::Path,
     response::{IntoResponse, Response},
 };
-use futures_util::StreamExt;
 use http::StatusCode;
 use shoal_manager::{State as Cluster, access::ObjectKind};
 use shoal_types::{
@@ -270,7 +269,7 @@ pub(crate) async fn remove(backend: Backend, Path(id): Path<String>) -> ApiResul
         return predefined(&network.spec.name);
     }
     let id = network.id;
-    wait_for_stopping_tasks(&*manager, id).await?;
+    wait_for_stopping_tasks(&manager, id).await?;
     manager.remove_network(id).await?;
     Ok(StatusCode::NO_CONTENT)
 }
@@ -292,8 +291,8 @@ fn stop_time(task: &Task) -> Duration {
 
 /// Waits as long as the network's only users are tasks that are stopping. This is needed because `stack rm` removes networks
 /// right after services, and does not retry.
-async fn wait_for_stopping_tasks(manager: &dyn Control, network: NetworkId) -> ApiResult<()> {
-    let mut changes = manager.changes();
+async fn wait_for_stopping_tasks(manager: &Control, network: NetworkId) -> ApiResult<()> {
+    let mut states = manager.watch();
     let graces = |state: &Cluster| {
         let users = state.tasks().filter(|task| is_user(task, network));
         users.map(|task| stop_time(task)).max()
@@ -305,11 +304,7 @@ async fn wait_for_stopping_tasks(manager: &dyn Control, network: NetworkId) -> A
             return Ok(());
         }
         tokio::select! {
-            change = changes.next() => {
-                if change.is_none() {
-                    return Ok(());
-                }
-            }
+            Ok(()) = states.changed() => {}
             () = &mut end => return Ok(()),
         }
     }
@@ -353,7 +348,7 @@ pub(crate) async fn prune(backend: Backend, query: Query) -> ApiResult<Json<wire
             continue;
         }
         match manager.remove_network(network.id).await {
-            Ok(()) => {
+            Ok(_) => {
                 let deleted = pruned.deleted.get_or_insert_default();
                 deleted.push(network.spec.name.clone());
             }

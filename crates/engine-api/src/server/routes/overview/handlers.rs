@@ -43,8 +43,8 @@ pub(crate) async fn problems(
 ) -> ApiResult<Json<Vec<wire::Problem>>> {
     let manager = backend.manager()?;
     let selection = selection(&caller, &query)?;
-    let state = checked_state(&*manager).await?;
-    let problems = current_problems(&*manager)?;
+    let state = checked_state(&manager).await?;
+    let problems = current_problems(&manager)?;
     let includes = selection.problem_filter(&state)?;
     let shown = problems.list.iter().filter(|problem| includes(problem));
     Ok(Json(shown.map(|own| rows::problem(&caller, own)).collect()))
@@ -60,11 +60,11 @@ pub(crate) async fn overview(
     let (tables, paging) = (requested_tables(&query)?, Paging::parse(&query)?);
     let leader = backend.managed_swarm()?.leader;
     let deadline = Instant::now() + MAX_WAIT;
-    let mut state = checked_state(&*manager).await?;
+    let mut state = checked_state(&manager).await?;
     loop {
         let list = manager.problems();
         let mut overview = {
-            let (problems, usage) = (current_problems(&*manager)?, manager.usage());
+            let (problems, usage) = (current_problems(&manager)?, manager.usage());
             let scope = Scope::new(&state, &usage, &problems.list, &selection, leader)?;
             tables::overview(&scope, &tables, &paging)
         };
@@ -101,16 +101,14 @@ pub(crate) async fn overview(
 }
 
 /// Returns the state once the problems account for it, so that no failure has an empty list beside it.
-async fn checked_state(manager: &dyn Control) -> ApiResult<Arc<State>> {
+async fn checked_state(manager: &Control) -> ApiResult<Arc<State>> {
     let state = manager.state().await?;
-    if let Some(control) = manager.storage() {
-        control.refresh_problems(&state).await;
-    }
+    manager.refresh_problems(&state).await;
     Ok(state)
 }
 
 /// Returns the leader's list, or the loss of the quorum.
-fn current_problems(manager: &dyn Control) -> ApiResult<Arc<Problems>> {
+fn current_problems(manager: &Control) -> ApiResult<Arc<Problems>> {
     if let Some(lost) = manager.no_quorum() {
         return Ok(Arc::new(Problems {
             list: vec![Problem::quorum_lost(&lost, Timestamp::EPOCH)],

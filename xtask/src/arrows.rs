@@ -6,11 +6,12 @@ use anyhow::{Context, bail};
 use serde_json::Value;
 
 /// Leaves that every crate may use.
-const LEAVES: [&str; 4] = [
+const LEAVES: [&str; 5] = [
     "shoal-backoff",
     "shoal-fs",
     "shoal-go-json",
     "shoal-image-name",
+    "shoal-tls",
 ];
 
 /// Compiles source files of other crates, and so needs their external dependencies.
@@ -23,6 +24,7 @@ const MAY_KNOW: &[(&str, &[&str])] = &[
     ("shoal-fs", &[]),
     ("shoal-go-json", &[]),
     ("shoal-image-name", &[]),
+    ("shoal-tls", &[]),
     ("shoal-transport", &["shoal-types"]),
     ("shoal-state", &["shoal-types"]),
     (

@@ -6,22 +6,18 @@
 use std::{
     collections::BTreeSet,
     path::{Path, PathBuf},
-    sync::Arc,
 };
 
 use rustls::{
-    CertificateError, ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme,
-    client::{
-        danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
-        verify_server_cert_signed_by_trust_anchor, verify_server_name,
-    },
-    crypto::{WebPkiSupportedAlgorithms, aws_lc_rs},
+    CertificateError, ClientConfig, RootCertStore,
+    client::{verify_server_cert_signed_by_trust_anchor, verify_server_name},
     pki_types::{
-        CertificateDer, PrivateKeyDer, ServerName, UnixTime,
+        CertificateDer, PrivateKeyDer, UnixTime,
         pem::{self, PemObject as _},
     },
     server::ParsedCertificate,
 };
+use shoal_tls::{Presented, algorithms};
 use x509_parser::{certificate::X509Certificate, prelude::FromDer as _};
 
 /// Where distributions put their bundle of certificate authorities. The first one that exists is used.
@@ -53,13 +49,10 @@ pub fn config(
     roots: Option<Roots>,
     identity: Option<Identity>,
 ) -> Result<ClientConfig, rustls::Error> {
-    // Set explicitly, to avoid depending on a process-wide default provider.
-    let provider = Arc::new(aws_lc_rs::default_provider());
-    let verifier = Verifier::new(roots, provider.signature_verification_algorithms);
-    let builder = ClientConfig::builder_with_provider(provider)
-        .with_safe_default_protocol_versions()?
-        .dangerous()
-        .with_custom_certificate_verifier(Arc::new(verifier));
+    let builder = match roots.map(Verifier::new) {
+        Some(own) => shoal_tls::verified_by(rustls::DEFAULT_VERSIONS, move |it| own.verify(it)),
+        None => shoal_tls::unverified(),
+    };
     match identity {
         Some((chain, key)) => builder.with_client_auth_cert(chain, key),
         None => Ok(builder.with_no_client_auth()),
@@ -115,30 +108,49 @@ pub fn add_file(roots: &mut Roots, path: &Path) {
     roots.0.extend(certificates.map(|der| der.to_vec()));
 }
 
-#[derive(Debug)]
 struct Verifier {
-    /// `None` for a server that the user declared insecure. Its certificate is not even parsed, since it may be of
-    /// version 1. Its handshake signature would prove nothing: any key is accepted.
-    trust: Option<(Roots, RootCertStore)>,
-    algorithms: WebPkiSupportedAlgorithms,
+    roots: Roots,
+    anchors: RootCertStore,
 }
 
 impl Verifier {
-    fn new(roots: Option<Roots>, algorithms: WebPkiSupportedAlgorithms) -> Self {
-        let trust = roots.map(|roots| {
-            let mut anchors = RootCertStore::empty();
-            anchors.add_parsable_certificates(roots.0.iter().map(|der| der.as_slice().into()));
-            (roots, anchors)
-        });
-        Self { trust, algorithms }
+    fn new(roots: Roots) -> Self {
+        let mut anchors = RootCertStore::empty();
+        anchors.add_parsable_certificates(roots.0.iter().map(|der| der.as_slice().into()));
+        Self { roots, anchors }
+    }
+
+    fn verify(&self, server: &Presented<'_>) -> Result<(), rustls::Error> {
+        let parsed = ParsedCertificate::try_from(server.leaf)?;
+        let chained = verify_server_cert_signed_by_trust_anchor(
+            &parsed,
+            &self.anchors,
+            server.others,
+            server.now,
+            algorithms().all,
+        );
+        if let Err(error) = chained {
+            // Unlike webpki, Go accepts a certificate that is itself trusted, and one with CA:TRUE,
+            // as `openssl req -x509` creates.
+            let Ok((_, leaf)) = X509Certificate::from_der(server.leaf) else {
+                return Err(error);
+            };
+            let is_root = self.roots.0.contains(server.leaf.as_ref());
+            if !is_root && !leaf.is_ca() {
+                return Err(error);
+            }
+            if !is_root && !self.is_signed_by_root(&leaf) {
+                return Err(CertificateError::UnknownIssuer.into());
+            }
+            check_leaf(&leaf, server.now)?;
+        }
+        verify_server_name(&parsed, server.name)
     }
 
     /// Whether an authority in `roots` signed `leaf` directly. Authorities with name constraints are left to webpki.
-    fn is_signed_by_root(&self, leaf: &X509Certificate<'_>, roots: &Roots) -> bool {
-        let roots = roots
-            .0
-            .iter()
-            .flat_map(|der| X509Certificate::from_der(der));
+    fn is_signed_by_root(&self, leaf: &X509Certificate<'_>) -> bool {
+        let roots = self.roots.0.iter();
+        let roots = roots.flat_map(|der| X509Certificate::from_der(der));
         let mut issuers = roots.map(|(_, root)| root).filter(|root| {
             root.subject().as_raw() == leaf.issuer().as_raw()
                 && root.is_ca()
@@ -147,7 +159,7 @@ impl Verifier {
         issuers.any(|root| {
             let key = &root.public_key().subject_public_key.data;
             let (signed, signature) = (leaf.tbs_certificate.as_ref(), &leaf.signature_value.data);
-            let mut algorithms = self.algorithms.all.iter();
+            let mut algorithms = algorithms().all.iter();
             algorithms.any(|algorithm| algorithm.verify_signature(key, signed, signature).is_ok())
         })
     }
@@ -166,75 +178,6 @@ fn check_leaf(leaf: &X509Certificate<'_>, now: UnixTime) -> Result<(), Certifica
         Ok(None) => Ok(()),
         Ok(Some(usage)) if usage.value.server_auth || usage.value.any => Ok(()),
         _ => Err(CertificateError::InvalidPurpose),
-    }
-}
-
-impl ServerCertVerifier for Verifier {
-    fn verify_server_cert(
-        &self,
-        end_entity: &CertificateDer<'_>,
-        intermediates: &[CertificateDer<'_>],
-        server_name: &ServerName<'_>,
-        _ocsp_response: &[u8],
-        now: UnixTime,
-    ) -> Result<ServerCertVerified, rustls::Error> {
-        let Some((roots, anchors)) = &self.trust else {
-            return Ok(ServerCertVerified::assertion());
-        };
-        let parsed = ParsedCertificate::try_from(end_entity)?;
-        let algorithms = self.algorithms.all;
-        let chained = verify_server_cert_signed_by_trust_anchor(
-            &parsed,
-            anchors,
-            intermediates,
-            now,
-            algorithms,
-        );
-        if let Err(error) = chained {
-            // Unlike webpki, Go accepts a certificate that is itself trusted, and one with CA:TRUE,
-            // as `openssl req -x509` creates.
-            let Ok((_, leaf)) = X509Certificate::from_der(end_entity) else {
-                return Err(error);
-            };
-            let is_root = roots.0.contains(end_entity.as_ref());
-            if !is_root && !leaf.is_ca() {
-                return Err(error);
-            }
-            if !is_root && !self.is_signed_by_root(&leaf, roots) {
-                return Err(CertificateError::UnknownIssuer.into());
-            }
-            check_leaf(&leaf, now)?;
-        }
-        verify_server_name(&parsed, server_name)?;
-        Ok(ServerCertVerified::assertion())
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        dss: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        match self.trust {
-            Some(_) => rustls::crypto::verify_tls12_signature(message, cert, dss, &self.algorithms),
-            None => Ok(HandshakeSignatureValid::assertion()),
-        }
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        dss: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        match self.trust {
-            Some(_) => rustls::crypto::verify_tls13_signature(message, cert, dss, &self.algorithms),
-            None => Ok(HandshakeSignatureValid::assertion()),
-        }
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.algorithms.supported_schemes()
     }
 }
 
@@ -261,14 +204,18 @@ mod tests {
     }
 
     fn verify(leaf: &Path, root: &Path, name: &str, days: u64) -> Result<(), CertificateError> {
-        let algorithms = aws_lc_rs::default_provider().signature_verification_algorithms;
-        let verifier = Verifier::new(Some(read_roots([root.to_owned()], [])), algorithms);
+        let verifier = Verifier::new(read_roots([root.to_owned()], []));
         let leaf = CertificateDer::from_pem_file(leaf).unwrap();
         let time = Duration::from_secs(UnixTime::now().as_secs() + days * 86_400);
-        let name = ServerName::try_from(name).unwrap();
-        match verifier.verify_server_cert(&leaf, &[], &name, &[], UnixTime::since_unix_epoch(time))
-        {
-            Ok(_) => Ok(()),
+        let name = name.try_into().unwrap();
+        let server = Presented {
+            leaf: &leaf,
+            others: &[],
+            name: &name,
+            now: UnixTime::since_unix_epoch(time),
+        };
+        match verifier.verify(&server) {
+            Ok(()) => Ok(()),
             Err(rustls::Error::InvalidCertificate(problem)) => Err(problem),
             Err(other) => panic!("{other}"),
         }

@@ -7,10 +7,7 @@ use std::io;
 use std::sync::Arc;
 
 use rustls::client::Resumption;
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::crypto::aws_lc_rs::default_provider;
-use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
-use rustls::{ClientConfig, DigitallySignedStruct, Error, SignatureScheme};
+use rustls::pki_types::ServerName;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
@@ -21,18 +18,7 @@ pub(crate) type Stream = Either<TcpStream, Box<TlsStream<TcpStream>>>;
 
 /// Performs the handshake. `host` is sent as the server name if it is a valid one.
 pub(crate) async fn handshake(socket: TcpStream, host: &str, http2: bool) -> io::Result<Stream> {
-    let provider = default_provider();
-    let verifier = AnyCertificate(
-        provider
-            .signature_verification_algorithms
-            .supported_schemes(),
-    );
-    let mut config = ClientConfig::builder_with_provider(Arc::new(provider))
-        .with_safe_default_protocol_versions()
-        .map_err(io::Error::other)?
-        .dangerous()
-        .with_custom_certificate_verifier(Arc::new(verifier))
-        .with_no_client_auth();
+    let mut config = shoal_tls::unverified().with_no_client_auth();
     let protocol = if http2 { "h2" } else { "http/1.1" };
     config.alpn_protocols = vec![protocol.into()];
     config.resumption = Resumption::disabled();
@@ -42,44 +28,4 @@ pub(crate) async fn handshake(socket: TcpStream, host: &str, http2: bool) -> io:
     let connector = TlsConnector::from(Arc::new(config));
     let stream = Box::pin(connector.connect(name, socket)).await?;
     Ok(Either::Right(Box::new(stream)))
-}
-
-/// Also skips the signatures. They prove nothing about an unverified key, and checking them would
-/// refuse the X.509 version 1 certificates that some images create.
-#[derive(Debug)]
-struct AnyCertificate(Vec<SignatureScheme>);
-
-impl ServerCertVerifier for AnyCertificate {
-    fn verify_server_cert(
-        &self,
-        _: &CertificateDer<'_>,
-        _: &[CertificateDer<'_>],
-        _: &ServerName<'_>,
-        _: &[u8],
-        _: UnixTime,
-    ) -> Result<ServerCertVerified, Error> {
-        Ok(ServerCertVerified::assertion())
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        _: &[u8],
-        _: &CertificateDer<'_>,
-        _: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        Ok(HandshakeSignatureValid::assertion())
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        _: &[u8],
-        _: &CertificateDer<'_>,
-        _: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        Ok(HandshakeSignatureValid::assertion())
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.0.clone()
-    }
 }

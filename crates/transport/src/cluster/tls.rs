@@ -7,14 +7,12 @@
 use std::{slice, sync::Arc};
 
 use rustls::{
-    CertificateError, ClientConfig, ConfigBuilder, DigitallySignedStruct, DistinguishedName, Error,
-    OtherError, RootCertStore, ServerConfig, SignatureScheme,
+    CertificateError, ClientConfig, DigitallySignedStruct, DistinguishedName, Error, OtherError,
+    RootCertStore, ServerConfig, SignatureScheme,
     client::{
-        Resumption, WantsClientCert,
-        danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
-        verify_server_cert_signed_by_trust_anchor,
+        Resumption, danger::HandshakeSignatureValid, verify_server_cert_signed_by_trust_anchor,
     },
-    crypto::{CryptoProvider, aws_lc_rs, verify_tls13_signature},
+    crypto::aws_lc_rs,
     pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime},
     server::{
         NoServerSessionStorage, ParsedCertificate, WebPkiClientVerifier,
@@ -39,7 +37,7 @@ pub(crate) fn server_config(
     chain: Vec<CertificateDer<'static>>,
     key: PrivateKeyDer<'static>,
 ) -> ServerConfig {
-    let provider = provider();
+    let provider = Arc::new(aws_lc_rs::default_provider());
     let verifier = WebPkiClientVerifier::builder_with_provider(
         Arc::new(roots(trusted)),
         Arc::clone(&provider),
@@ -65,7 +63,8 @@ pub(crate) fn client_config(
     chain: Vec<CertificateDer<'static>>,
     key: PrivateKeyDer<'static>,
 ) -> ClientConfig {
-    let config = client_builder(Trust::Root(roots(trusted)))
+    let roots = roots(trusted);
+    let config = shoal_tls::verified_by(&[&TLS13], move |it| signed_by_one_of(it.leaf, &roots))
         .with_client_auth_cert(chain, key)
         .expect("the key is the certificate's");
     finish(config)
@@ -74,30 +73,18 @@ pub(crate) fn client_config(
 /// Returns the TLS configuration for a joining node, which has no certificate and knows only the
 /// root's SHA-256.
 pub(super) fn joining_config(digest: [u8; 32]) -> ClientConfig {
-    finish(client_builder(Trust::Digest(digest)).with_no_client_auth())
-}
-
-fn client_builder(trust: Trust) -> ConfigBuilder<ClientConfig, WantsClientCert> {
-    let verifier = SignedServer {
-        trust,
-        provider: provider(),
-    };
-    ClientConfig::builder_with_provider(provider())
-        .with_protocol_versions(&[&TLS13])
-        .expect("the provider has TLS 1.3")
-        .dangerous()
-        .with_custom_certificate_verifier(Arc::new(verifier))
+    let builder = shoal_tls::verified_by(&[&TLS13], move |server| {
+        let root = find_root(server.others, digest)
+            .ok_or_else(|| CertificateError::Other(OtherError(Arc::new(OtherDigest))))?;
+        signed_by_one_of(server.leaf, &roots(slice::from_ref(root)))
+    });
+    finish(builder.with_no_client_auth())
 }
 
 fn finish(mut config: ClientConfig) -> ClientConfig {
     config.alpn_protocols = vec![ALPN.to_vec()];
     config.resumption = Resumption::disabled();
     config
-}
-
-/// The only place that selects the provider, so that nothing depends on the process-wide default.
-fn provider() -> Arc<CryptoProvider> {
-    Arc::new(aws_lc_rs::default_provider())
 }
 
 /// Returns whether `root` signed `certificate`, ignoring the validity period.
@@ -131,7 +118,7 @@ fn signed_by_one_of(certificate: &CertificateDer<'_>, roots: &RootCertStore) -> 
         roots,
         &[],
         valid_time(certificate)?,
-        provider().signature_verification_algorithms.all,
+        shoal_tls::algorithms().all,
     )
 }
 
@@ -142,64 +129,6 @@ fn valid_time(certificate: &CertificateDer<'_>) -> Result<UnixTime, Error> {
         .not_before
         .since(shoal_types::Timestamp::EPOCH);
     Ok(UnixTime::since_unix_epoch(since))
-}
-
-#[derive(Debug)]
-enum Trust {
-    Root(RootCertStore),
-    Digest([u8; 32]),
-}
-
-/// Accepts a server whose certificate the root signed.
-#[derive(Debug)]
-struct SignedServer {
-    trust: Trust,
-    provider: Arc<CryptoProvider>,
-}
-
-impl ServerCertVerifier for SignedServer {
-    fn verify_server_cert(
-        &self,
-        end_entity: &CertificateDer<'_>,
-        others: &[CertificateDer<'_>],
-        _name: &ServerName<'_>,
-        _ocsp: &[u8],
-        _now: UnixTime,
-    ) -> Result<ServerCertVerified, Error> {
-        match &self.trust {
-            Trust::Root(roots) => signed_by_one_of(end_entity, roots)?,
-            Trust::Digest(digest) => {
-                let root = find_root(others, *digest)
-                    .ok_or_else(|| CertificateError::Other(OtherError(Arc::new(OtherDigest))))?;
-                signed_by_one_of(end_entity, &roots(slice::from_ref(root)))?;
-            }
-        }
-        Ok(ServerCertVerified::assertion())
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        _message: &[u8],
-        _certificate: &CertificateDer<'_>,
-        _signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        Err(no_tls12())
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        let algorithms = &self.provider.signature_verification_algorithms;
-        verify_tls13_signature(message, certificate, signature, algorithms)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        let algorithms = &self.provider.signature_verification_algorithms;
-        algorithms.supported_schemes()
-    }
 }
 
 /// Accepts a client without a certificate, and one whose certificate the root signed.
@@ -231,7 +160,9 @@ impl ClientCertVerifier for SignedClient {
         _certificate: &CertificateDer<'_>,
         _signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        Err(no_tls12())
+        Err(Error::General(
+            "the cluster port speaks TLS 1.3 only".into(),
+        ))
     }
 
     fn verify_tls13_signature(
@@ -247,8 +178,4 @@ impl ClientCertVerifier for SignedClient {
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
         self.0.supported_verify_schemes()
     }
-}
-
-fn no_tls12() -> Error {
-    Error::General("the cluster port speaks TLS 1.3 only".to_owned())
 }

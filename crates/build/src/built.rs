@@ -1,7 +1,6 @@
 //! The result of a build: an image that is not yet in the node's store.
 
 use std::{
-    fmt,
     io::{self, Write},
     sync::Arc,
 };
@@ -39,6 +38,8 @@ impl PlatformImage {
 }
 
 /// A built image, for one or more platforms. Its layers are kept until it is dropped.
+#[derive(derive_more::Debug)]
+#[debug("Built({id:?})")]
 pub struct Built {
     /// The ID that the image has once it is stored. Of several platforms, this is the node's own, or else the first.
     pub id: ImageId,
@@ -50,14 +51,6 @@ pub struct Built {
     images: Vec<PlatformImage>,
     engine: Engine,
     store: Arc<BuildStore>,
-}
-
-impl fmt::Debug for Built {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Built")
-            .field("id", &self.id)
-            .finish_non_exhaustive()
-    }
 }
 
 impl Built {

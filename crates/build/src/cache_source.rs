@@ -1,11 +1,11 @@
 //! The sources of `--cache-from`.
 
-use std::{fmt, sync::Arc};
+use std::sync::Arc;
 
 use shoal_engine::image::{BlobSource, Digest, RemoteCache, Steps};
 
 /// A source of cached steps.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
 pub enum CacheSource {
     /// A local image, or an image or exported cache in a registry.
     Reference(String),
@@ -13,6 +13,7 @@ pub enum CacheSource {
     Directory {
         path: String,
         manifest: Digest,
+        #[debug(skip)]
         blobs: Arc<dyn BlobSource>,
     },
 }
@@ -28,12 +29,6 @@ impl CacheSource {
         match self {
             Self::Reference(name) | Self::Directory { path: name, .. } => name,
         }
-    }
-}
-
-impl fmt::Debug for CacheSource {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.name())
     }
 }
 

@@ -53,7 +53,8 @@ pub trait Transport: AsyncRead + AsyncWrite + Unpin + Send + 'static {}
 impl<T: AsyncRead + AsyncWrite + Unpin + Send + 'static> Transport for T {}
 
 /// The error of a failed call.
-#[derive(Debug, Clone, PartialEq)]
+#[derive(Debug, Clone, PartialEq, derive_more::Display)]
+#[display("{message}")]
 pub struct Status {
     pub code: i32,
     pub message: String,
@@ -61,12 +62,6 @@ pub struct Status {
     pub details: Option<Vec<u8>>,
     /// Whether this status reports a lost connection, rather than an error that the peer sent.
     pub is_disconnect: bool,
-}
-
-impl Display for Status {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(&self.message)
-    }
 }
 
 impl Status {

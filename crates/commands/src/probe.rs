@@ -4,7 +4,6 @@
 
 use std::{
     collections::BTreeMap,
-    fmt,
     net::{IpAddr, SocketAddr},
 };
 
@@ -51,7 +50,10 @@ pub struct Response {
     pub has_wireguard: bool,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(
+    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, derive_more::Display,
+)]
+#[display("{number}/{}", self.protocol())]
 pub struct Port {
     pub number: u16,
     pub is_tcp: bool,
@@ -70,12 +72,6 @@ impl Port {
 
     pub(crate) fn protocol(self) -> &'static str {
         if self.is_tcp { "tcp" } else { "udp" }
-    }
-}
-
-impl fmt::Display for Port {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}/{}", self.number, self.protocol())
     }
 }
 

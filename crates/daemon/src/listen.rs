@@ -1,7 +1,7 @@
 //! The sockets that the API listens on.
 
 use std::{
-    fmt, fs,
+    fs,
     net::{Ipv6Addr, SocketAddr, ToSocketAddrs},
     os::{
         fd::AsRawFd,
@@ -41,8 +41,11 @@ pub enum Address {
     Tcp(String),
 }
 
+#[derive(derive_more::Display)]
 pub(crate) enum Bound {
+    #[display("unix://{}", _1.path.display())]
     Unix(UnixListener, SocketFile),
+    #[display("tcp://{_1}")]
     Tcp(TcpListener, String, Option<ApiTls>),
 }
 
@@ -290,15 +293,6 @@ impl Bound {
             "WARNING: API is accessible on http://{address} without encryption.\n         \
              Access to the remote API is equivalent to root access on the host."
         ))
-    }
-}
-
-impl fmt::Display for Bound {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Unix(_, file) => write!(f, "unix://{}", file.path.display()),
-            Self::Tcp(_, address, _) => write!(f, "tcp://{address}"),
-        }
     }
 }
 

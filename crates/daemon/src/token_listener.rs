@@ -5,7 +5,6 @@
 
 use std::{
     collections::HashMap,
-    fmt,
     net::{IpAddr, Ipv4Addr},
     sync::Arc,
     time::Duration,
@@ -128,6 +127,8 @@ impl Certificates {
 }
 
 /// Selects the certificate for one connection.
+#[derive(derive_more::Debug)]
+#[debug("Resolver")]
 struct Resolver {
     certificates: Arc<Certificates>,
     local: IpAddr,
@@ -142,11 +143,5 @@ impl ResolvesServerCert for Resolver {
             debug!(%error, "failed to select a certificate for an API client");
         }
         found.ok()
-    }
-}
-
-impl fmt::Debug for Resolver {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Resolver")
     }
 }

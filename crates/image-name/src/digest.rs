@@ -1,6 +1,6 @@
 //! Content digests: the names of blobs, layers and images.
 
-use std::{fmt, io, str::FromStr};
+use std::{io, str::FromStr};
 
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
@@ -22,8 +22,20 @@ pub enum ParseDigestError {
 }
 
 /// `sha256:` and 64 lowercase hexadecimal characters (OCI image-spec, descriptor.md).
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(
+    Clone,
+    PartialEq,
+    Eq,
+    PartialOrd,
+    Ord,
+    Hash,
+    Serialize,
+    Deserialize,
+    derive_more::Display,
+    derive_more::Debug,
+)]
 #[serde(try_from = "String", into = "String")]
+#[debug("{_0}")]
 pub struct Digest(Box<str>);
 
 impl Digest {
@@ -81,20 +93,10 @@ impl From<Digest> for String {
     }
 }
 
-impl fmt::Display for Digest {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
-    }
-}
-
-impl fmt::Debug for Digest {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
-    }
-}
-
 /// The ID of an image, which is the digest of the exact bytes of its configuration document.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(
+    Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, derive_more::Display,
+)]
 #[serde(transparent)]
 pub struct ImageId(pub Digest);
 
@@ -106,12 +108,6 @@ impl ImageId {
     /// The first twelve hexadecimal characters.
     pub fn short(&self) -> &str {
         self.0.short()
-    }
-}
-
-impl fmt::Display for ImageId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.fmt(f)
     }
 }
 

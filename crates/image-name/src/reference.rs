@@ -4,8 +4,6 @@
 //! (`reference/normalize.go`). The default domain is Docker Hub, where a path with a single component gets the prefix
 //! `library/`.
 
-use std::fmt;
-
 use crate::digest::Digest;
 
 /// The name of the built-in image.
@@ -42,7 +40,8 @@ pub enum ParseReferenceError {
 }
 
 /// A normalised reference: always with a domain and a full path.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, derive_more::Display)]
+#[display("{}", self.suffixed(self.name()))]
 pub struct Reference {
     domain: String,
     path: String,
@@ -199,12 +198,6 @@ impl Reference {
             text.push_str(digest.as_str());
         }
         text
-    }
-}
-
-impl fmt::Display for Reference {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.suffixed(self.name()))
     }
 }
 

@@ -1,6 +1,6 @@
 //! An image's configuration document: the OCI fields, Docker's additions, and the exact bytes.
 
-use std::{ops::Deref, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use oci_spec::image::ImageConfiguration;
 use serde::{Deserialize, de::IgnoredAny};
@@ -82,9 +82,10 @@ pub struct Healthcheck {
 }
 
 /// A parsed configuration. Derefs to the OCI part.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, derive_more::Deref)]
 pub struct ImageDocument {
     raw: Arc<[u8]>,
+    #[deref]
     oci: ImageConfiguration,
     docker: DockerFields,
     diff_ids: Vec<Digest>,
@@ -162,14 +163,6 @@ impl ImageDocument {
 
     pub fn id(&self) -> ImageId {
         ImageId(Digest::of(&self.raw))
-    }
-}
-
-impl Deref for ImageDocument {
-    type Target = ImageConfiguration;
-
-    fn deref(&self) -> &ImageConfiguration {
-        &self.oci
     }
 }
 

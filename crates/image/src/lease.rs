@@ -3,7 +3,7 @@
 //! An image can be removed if no container uses it. A container that is being created is not yet listed as a user, so its
 //! creator holds a lease from the lookup of the image until the container is listed.
 
-use std::{collections::BTreeMap, ops::Deref, sync::Arc};
+use std::{collections::BTreeMap, sync::Arc};
 
 use parking_lot::Mutex;
 use tokio::sync::{OwnedRwLockReadGuard, OwnedRwLockWriteGuard, RwLock};
@@ -22,8 +22,10 @@ pub(crate) struct Leases {
 }
 
 /// A guard that makes an image count as used by a running container until the guard is dropped.
+#[derive(derive_more::Deref)]
 #[must_use = "the image can be removed as soon as the lease is dropped"]
 pub struct Lease {
+    #[deref]
     image: Arc<Image>,
     container: String,
     holders: Holders,
@@ -62,14 +64,6 @@ impl Leases {
         let holders = self.holders.lock();
         let of_image = holders.keys().filter(|(leased, _)| leased == image);
         of_image.map(|(_, container)| container.clone()).collect()
-    }
-}
-
-impl Deref for Lease {
-    type Target = Arc<Image>;
-
-    fn deref(&self) -> &Self::Target {
-        &self.image
     }
 }
 

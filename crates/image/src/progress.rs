@@ -1,11 +1,8 @@
 //! Progress reports of long operations, in the format of Docker's progress stream.
 
-use std::{
-    fmt,
-    sync::{
-        Arc,
-        atomic::{AtomicU64, Ordering::Relaxed},
-    },
+use std::sync::{
+    Arc,
+    atomic::{AtomicU64, Ordering::Relaxed},
 };
 
 /// One line of progress. Docker's JSON is `{status, id, progressDetail: {current, total}}`.
@@ -34,7 +31,8 @@ impl Progress {
 
 /// Receives progress reports. Called from any thread, so it must not block: an HTTP stream should
 /// drop or coalesce lines that its client is too slow to read.
-#[derive(Clone, Default)]
+#[derive(Clone, Default, derive_more::Debug)]
+#[debug("ProgressSink")]
 pub struct ProgressSink(Option<Arc<dyn Fn(Progress) + Send + Sync>>);
 
 impl ProgressSink {
@@ -93,11 +91,5 @@ impl ProgressSink {
         if let Some(sink) = &self.0 {
             sink(progress);
         }
-    }
-}
-
-impl fmt::Debug for ProgressSink {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("ProgressSink").finish_non_exhaustive()
     }
 }

@@ -5,7 +5,6 @@
 //! without it.
 
 use std::{
-    fmt,
     fs::{self, File, OpenOptions},
     io::{self, Read, Write},
     os::unix::fs::{MetadataExt, OpenOptionsExt},
@@ -25,7 +24,8 @@ pub(crate) const KEY_ID_BYTES: usize = 16;
 const LONGEST_FILE: usize = 256;
 
 /// The random 256-bit key that protects one member's files. It is wiped from memory when dropped, and never formatted.
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq, derive_more::Debug)]
+#[debug("DataKey(..)")]
 pub struct DataKey([u8; KEY_BYTES]);
 
 /// A failure to load or save a key.
@@ -170,12 +170,6 @@ impl DataKey {
 impl Drop for DataKey {
     fn drop(&mut self) {
         self.0.zeroize();
-    }
-}
-
-impl fmt::Debug for DataKey {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("DataKey(..)")
     }
 }
 

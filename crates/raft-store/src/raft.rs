@@ -23,7 +23,11 @@ pub(crate) type StoredMembership = openraft::type_config::alias::StoredMembershi
 pub(crate) type SnapshotMeta = openraft::type_config::alias::SnapshotMetaOf<TypeConfig>;
 
 /// A command together with its encoded bytes, so that only the proposer has to encode it.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Display)]
+// Prints only the size, because commands contain secrets and openraft logs its requests.
+#[derive(derive_more::Debug)]
+#[display("{} changes in {} bytes", command.changes.len(), encoded.len())]
+#[debug("{self}")]
 pub(crate) struct Proposal {
     command: Arc<Command>,
     encoded: Arc<[u8]>,
@@ -61,20 +65,6 @@ impl Proposal {
 impl PartialEq for Proposal {
     fn eq(&self, other: &Self) -> bool {
         self.encoded == other.encoded
-    }
-}
-
-impl fmt::Debug for Proposal {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Display::fmt(self, f)
-    }
-}
-
-/// Prints only the size, because commands contain secrets and openraft logs its requests.
-impl fmt::Display for Proposal {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let changes = self.command.changes.len();
-        write!(f, "{changes} changes in {} bytes", self.encoded.len())
     }
 }
 

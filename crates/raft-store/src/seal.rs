@@ -8,8 +8,6 @@
 //! A log segment holds at most a few hundred thousand records, and a snapshot about ten million. The chance that two of n
 //! records in a file share a nonce is n²/2⁹⁷, or 10⁻¹⁵ for ten million.
 
-use std::fmt;
-
 use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use serde::{Deserialize, Serialize};
 use zeroize::Zeroize;
@@ -27,6 +25,8 @@ pub(crate) const WRAPPED_BYTES: usize = KEY_BYTES + TAG_BYTES;
 pub(crate) struct BadSeal;
 
 /// Encrypts and decrypts the records of one file.
+#[derive(derive_more::Debug)]
+#[debug("Sealer(..)")]
 pub(crate) struct Sealer(LessSafeKey);
 
 impl Sealer {
@@ -75,12 +75,6 @@ impl Sealer {
     }
 }
 
-impl fmt::Debug for Sealer {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Sealer(..)")
-    }
-}
-
 /// A source of random nonces. It generates many at once, because one call to the generator costs more than encrypting a
 /// small record.
 pub(crate) struct Nonces {
@@ -111,7 +105,8 @@ impl Nonces {
 }
 
 /// The key of one snapshot. It is sent along with the snapshot, because other members have different data keys.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, derive_more::Debug)]
+#[debug("FileKey(..)")]
 pub(crate) struct FileKey([u8; KEY_BYTES]);
 
 impl FileKey {
@@ -143,12 +138,6 @@ impl FileKey {
 impl Drop for FileKey {
     fn drop(&mut self) {
         self.0.zeroize();
-    }
-}
-
-impl fmt::Debug for FileKey {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("FileKey(..)")
     }
 }
 

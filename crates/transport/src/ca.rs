@@ -47,6 +47,8 @@ pub enum AuthorityError {
 }
 
 /// Signs the certificates of a cluster's nodes.
+#[derive(derive_more::Debug)]
+#[debug("Authority({validity}, ..)")]
 pub struct Authority {
     validity: Validity,
     issuer: Issuer<'static, KeyPair>,
@@ -166,14 +168,6 @@ impl Authority {
             source,
         })?;
         Ok(signed.der().to_vec())
-    }
-}
-
-impl std::fmt::Debug for Authority {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Authority")
-            .field("validity", &self.validity)
-            .finish_non_exhaustive()
     }
 }
 

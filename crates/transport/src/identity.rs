@@ -57,6 +57,8 @@ pub enum CredentialsError {
 }
 
 /// A private key that has no certificate yet: ECDSA P-256.
+#[derive(derive_more::Debug)]
+#[debug("NodeKey(..)")]
 pub struct NodeKey(KeyPair);
 
 impl NodeKey {
@@ -87,14 +89,9 @@ impl NodeKey {
     }
 }
 
-impl std::fmt::Debug for NodeKey {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("NodeKey").finish_non_exhaustive()
-    }
-}
-
 /// A node's key and certificate, and the root certificate of its cluster. Clones share the data.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
+#[debug("Credentials({:?}, {}, ..)", _0.identity, _0.validity)]
 pub struct Credentials(Arc<Inner>);
 
 struct Inner {
@@ -204,15 +201,6 @@ impl Credentials {
             ))
         };
         Arc::clone(self.0.server.get_or_init(make))
-    }
-}
-
-impl std::fmt::Debug for Credentials {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Credentials")
-            .field("identity", &self.0.identity)
-            .field("validity", &self.0.validity)
-            .finish_non_exhaustive()
     }
 }
 

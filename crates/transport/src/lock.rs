@@ -17,7 +17,8 @@ const SALT_BYTES: usize = 32;
 const KEY_BYTES: usize = 32;
 
 /// The key that encrypts secrets. It is wiped from memory when dropped, and never displayed.
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq, derive_more::Debug)]
+#[debug("Seal(..)")]
 pub struct Seal([u8; KEY_BYTES]);
 
 impl Seal {
@@ -72,12 +73,6 @@ impl Seal {
 impl Drop for Seal {
     fn drop(&mut self) {
         self.0.zeroize();
-    }
-}
-
-impl std::fmt::Debug for Seal {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Seal(..)")
     }
 }
 

@@ -13,7 +13,8 @@ const DIGEST_DIGITS: usize = 50;
 const SECRET_DIGITS: usize = 25;
 
 /// The argument of `docker swarm join --token`.
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq, derive_more::Debug)]
+#[debug("JoinToken({}, ..)", hex::encode(digest))]
 pub struct JoinToken {
     /// SHA-256 of the root certificate's DER.
     pub digest: [u8; 32],
@@ -73,14 +74,6 @@ impl fmt::Display for JoinToken {
             to_base36(self.digest, DIGEST_DIGITS),
             to_base36(self.secret, SECRET_DIGITS)
         )
-    }
-}
-
-impl fmt::Debug for JoinToken {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("JoinToken")
-            .field("digest", &hex::encode(self.digest))
-            .finish_non_exhaustive()
     }
 }
 

@@ -1,32 +1,27 @@
 //! What users include in backups or exclude from them, and the written data that only nodes know.
 
-use std::{fmt, path::PathBuf};
+use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
 /// Some data, or the owner of data.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(
+    Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, derive_more::Display,
+)]
+// The form in which commands accept it.
 pub enum Selector {
     /// A host path of every node, with the paths below it.
+    #[display("{}", _0.display())]
     Path(PathBuf),
+    #[display("volume:{_0}")]
     Volume(String),
+    #[display("service:{_0}")]
     Service(String),
+    #[display("stack:{_0}")]
     Stack(String),
     /// A standalone container.
+    #[display("container:{_0}")]
     Container(String),
-}
-
-/// The form in which commands accept it.
-impl fmt::Display for Selector {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Path(path) => write!(f, "{}", path.display()),
-            Self::Volume(name) => write!(f, "volume:{name}"),
-            Self::Service(name) => write!(f, "service:{name}"),
-            Self::Stack(name) => write!(f, "stack:{name}"),
-            Self::Container(name) => write!(f, "container:{name}"),
-        }
-    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

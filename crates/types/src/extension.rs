@@ -408,7 +408,9 @@ pub(crate) trait Extensions: Sized {
 }
 
 /// JSON values by tag.
-#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize, derive_more::Debug)]
+// Shows only the tags, because an unknown field may hold a secret.
+#[debug("{:?}", _0.keys())]
 pub(crate) struct Fields(pub(crate) BTreeMap<u16, String>);
 
 impl Fields {
@@ -433,13 +435,6 @@ impl Fields {
     fn without(mut self, tags: &[u16]) -> Self {
         self.0.retain(|tag, _| !tags.contains(tag));
         self
-    }
-}
-
-/// Shows only the tags, because an unknown field may hold a secret.
-impl std::fmt::Debug for Fields {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_list().entries(self.0.keys()).finish()
     }
 }
 

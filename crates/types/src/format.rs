@@ -11,7 +11,7 @@
 
 mod legacy;
 
-use std::{cell::Cell, fmt, time::Duration};
+use std::{cell::Cell, time::Duration};
 
 use serde::{Deserialize, Deserializer, Serialize};
 
@@ -49,7 +49,18 @@ impl Format {
 /// Every node reports the level that it supports. The cluster's level rises with the first write that needs a higher
 /// one, and never falls. Until then, nodes can be downgraded.
 #[derive(
-    Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
+    Debug,
+    Clone,
+    Copy,
+    Default,
+    PartialEq,
+    Eq,
+    PartialOrd,
+    Ord,
+    Hash,
+    Serialize,
+    Deserialize,
+    derive_more::Display,
 )]
 pub struct FeatureLevel(pub u16);
 
@@ -63,12 +74,6 @@ impl FeatureLevel {
     pub const PROJECTS: Self = Self(12);
     /// The highest level that this build supports.
     pub const CURRENT: Self = Self::GUARDS;
-}
-
-impl fmt::Display for FeatureLevel {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.fmt(f)
-    }
 }
 
 thread_local! {

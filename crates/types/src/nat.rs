@@ -18,21 +18,14 @@ pub const NEEDS_ENCRYPTION: &str = "is behind NAT, which only encrypted traffic 
     \"shoal swarm update --encrypt\" on a manager";
 
 /// Asks a manager how it sees a server. The answer is an `Option<Translation>`.
-#[derive(Clone, Serialize, Deserialize)]
+#[derive(Clone, Serialize, Deserialize, derive_more::Debug)]
+#[debug("NatCheck({local:?}, ..)")]
 pub struct NatCheck {
     /// The secret of a join token.
     pub secret: [u8; 16],
     /// The source address of the connection on the server.
     pub local: IpAddr,
     pub nonce: u64,
-}
-
-impl std::fmt::Debug for NatCheck {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("NatCheck")
-            .field("local", &self.local)
-            .finish_non_exhaustive()
-    }
 }
 
 impl NatCheck {

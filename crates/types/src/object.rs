@@ -113,14 +113,9 @@ pub struct Cluster {
 }
 
 /// The key that unlocks the managers of a locked swarm. Its `Debug` output hides it.
-#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, derive_more::Debug)]
+#[debug("UnlockKey(..)")]
 pub struct UnlockKey(pub [u8; 32]);
-
-impl std::fmt::Debug for UnlockKey {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("UnlockKey(..)")
-    }
-}
 
 /// Settings for the snapshots that allow managers to truncate the Raft log.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -187,7 +182,8 @@ impl Cluster {
 }
 
 /// The cluster's certificate authority and join secrets. The key and the secrets never leave the managers.
-#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize, derive_more::Debug)]
+#[debug("Trust({certificate_life:?}, ..)")]
 pub struct Trust {
     /// X.509, DER.
     pub root_certificate: Vec<u8>,
@@ -207,14 +203,6 @@ pub struct Trust {
 pub struct Revocation {
     pub node: NodeId,
     pub at: Timestamp,
-}
-
-impl std::fmt::Debug for Trust {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Trust")
-            .field("certificate_life", &self.certificate_life)
-            .finish_non_exhaustive()
-    }
 }
 
 /// A machine of the swarm.

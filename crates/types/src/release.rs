@@ -3,15 +3,14 @@
 //! Three checks enforce it: when a node joins, when a node opens a session, and on every request of
 //! Shoal's client. Stored data of older releases still opens.
 
-use std::fmt;
-
 use crate::{format::FeatureLevel, object::NodeDescription};
 
 /// The oldest release whose nodes and clients are accepted.
 pub const FLOOR: Release = Release { major: 0, minor: 6 };
 
 /// A release without its patch number, which never affects compatibility.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, derive_more::Display)]
+#[display("{major}.{minor}.0")]
 pub struct Release {
     major: u32,
     minor: u32,
@@ -30,12 +29,6 @@ impl Release {
     /// Returns whether `version` names a release before [`FLOOR`].
     pub fn is_unsupported(version: &str) -> bool {
         Self::parse(version).is_some_and(|release| release < FLOOR)
-    }
-}
-
-impl fmt::Display for Release {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}.{}.0", self.major, self.minor)
     }
 }
 

@@ -1,6 +1,6 @@
 //! The public keys that identify nodes in encrypted networks.
 
-use std::{fmt, str::FromStr};
+use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
@@ -9,24 +9,26 @@ pub const NO_WIREGUARD: &str =
     "the swarm encrypts all traffic between nodes, but this node's kernel has no WireGuard";
 
 /// The public half of a node's `WireGuard` key. It is displayed in hexadecimal.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(
+    Clone,
+    Copy,
+    PartialEq,
+    Eq,
+    PartialOrd,
+    Ord,
+    Hash,
+    Serialize,
+    Deserialize,
+    derive_more::Display,
+    derive_more::Debug,
+)]
+#[display("{}", hex::encode(_0))]
+#[debug("{self}")]
 pub struct TunnelKey(pub [u8; 32]);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("invalid tunnel key: expected 64 hexadecimal digits")]
 pub struct ParseTunnelKeyError;
-
-impl fmt::Display for TunnelKey {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&hex::encode(self.0))
-    }
-}
-
-impl fmt::Debug for TunnelKey {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Display::fmt(self, f)
-    }
-}
 
 impl FromStr for TunnelKey {
     type Err = ParseTunnelKeyError;

@@ -97,7 +97,8 @@ pub enum RaftLane {
 }
 
 /// A request to join the cluster.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, derive_more::Debug)]
+#[debug("JoinRequest({node}, {description:?}, ..)")]
 pub struct JoinRequest {
     /// The secret of a join token, which determines the node's role.
     pub secret: [u8; 16],
@@ -109,15 +110,6 @@ pub struct JoinRequest {
     pub description: NodeDescription,
     /// The node's own clock.
     pub now: Timestamp,
-}
-
-impl std::fmt::Debug for JoinRequest {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("JoinRequest")
-            .field("node", &self.node)
-            .field("description", &self.description)
-            .finish_non_exhaustive()
-    }
 }
 
 /// A request for a new certificate with the node's current role.

@@ -1,7 +1,5 @@
 //! Updates an object without losing the fields that this client does not know.
 
-use std::ops::{Deref, DerefMut};
-
 use serde::{Serialize, de::DeserializeOwned};
 use serde_json::{Map, Value};
 
@@ -11,8 +9,10 @@ use crate::wire::json::{self, ReadError};
 ///
 /// The update sends the spec as it was received, with only the modifications applied. This preserves the fields that a newer
 /// daemon or dockerd sent and that this client does not know.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, derive_more::Deref, derive_more::DerefMut)]
 pub struct Editable<T> {
+    #[deref]
+    #[deref_mut]
     object: T,
     /// The spec as the daemon sent it.
     received: Value,
@@ -38,20 +38,6 @@ impl<T: Serialize + DeserializeOwned> Editable<T> {
             &self.known,
             &json::to_value(&self.object)["Spec"],
         )
-    }
-}
-
-impl<T> Deref for Editable<T> {
-    type Target = T;
-
-    fn deref(&self) -> &T {
-        &self.object
-    }
-}
-
-impl<T> DerefMut for Editable<T> {
-    fn deref_mut(&mut self) -> &mut T {
-        &mut self.object
     }
 }
 

@@ -1,6 +1,6 @@
 //! Access tokens. Docker lacks these objects.
 
-use std::{fmt, str::FromStr};
+use std::str::FromStr;
 
 use rustls::pki_types::{CertificateDer, pem::PemObject};
 use sha2::{Digest, Sha256};
@@ -80,7 +80,8 @@ pub struct TokenCreated {
 }
 
 /// The text of a token: `shoal_AUTHORITY_SECRET`, in hexadecimal. `Debug` does not print it.
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq, derive_more::Debug)]
+#[debug("AccessToken(..)")]
 pub struct AccessToken {
     /// The SHA-256 of the certificate of the cluster's API authority.
     authority: [u8; 32],
@@ -142,12 +143,6 @@ impl FromStr for AccessToken {
         hex::decode_to_slice(authority, &mut token.authority).map_err(|_| ParseTokenError)?;
         hex::decode_to_slice(secret, &mut token.secret).map_err(|_| ParseTokenError)?;
         Ok(token)
-    }
-}
-
-impl fmt::Debug for AccessToken {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("AccessToken(..)")
     }
 }
 

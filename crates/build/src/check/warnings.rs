@@ -1,23 +1,17 @@
 //! The warnings that the checks collect.
 
-use std::{collections::BTreeMap, fmt};
+use std::collections::BTreeMap;
 
 use super::rules::Rule;
 use crate::{limits::WARNINGS_MAX, parse::Lines};
 
 /// A likely mistake in a Dockerfile.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, derive_more::Display)]
+#[display("{}: {text} (line {})", rule.name, lines.first)]
 pub struct Warning {
     pub rule: &'static Rule,
     pub text: String,
     pub lines: Lines,
-}
-
-impl fmt::Display for Warning {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let line = self.lines.first;
-        write!(f, "{}: {} (line {line})", self.rule.name, self.text)
-    }
 }
 
 #[derive(Default)]

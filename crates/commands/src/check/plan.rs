@@ -2,7 +2,6 @@
 
 use std::{
     collections::BTreeMap,
-    fmt,
     net::{IpAddr, Ipv4Addr, SocketAddr},
 };
 
@@ -45,25 +44,18 @@ pub(super) struct Layout {
     pub(super) sites: Vec<Site>,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, derive_more::Display)]
 pub(super) enum Probe {
+    #[display("dns={_0}")]
     Resolve(String),
+    #[display("tcp={_0}")]
     Connect(SocketAddr),
     /// A request whose response fits into one small packet.
+    #[display("small={_0}")]
     Small(SocketAddr),
     /// A request whose response fills several packets.
+    #[display("large={_0}")]
     Large(SocketAddr),
-}
-
-impl fmt::Display for Probe {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Resolve(name) => write!(f, "dns={name}"),
-            Self::Connect(address) => write!(f, "tcp={address}"),
-            Self::Small(address) => write!(f, "small={address}"),
-            Self::Large(address) => write!(f, "large={address}"),
-        }
-    }
 }
 
 #[derive(Clone, Copy)]

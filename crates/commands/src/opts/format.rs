@@ -1,41 +1,25 @@
 //! The flags that select the output format.
 
-use std::ops::Deref;
-
 use clap::Args;
 
 use super::Filter;
 
 // These structs have no doc comments, because clap would use them as the help text of each command.
 
-#[derive(Debug, Args)]
+#[derive(Debug, Args, derive_more::Deref)]
 pub(crate) struct TableFormat {
     /// Format output: 'table', 'table TEMPLATE', 'json' or a Go template
     #[arg(long, value_name = "string", default_value = "")]
+    #[deref(forward)]
     format: String,
 }
 
-impl Deref for TableFormat {
-    type Target = str;
-
-    fn deref(&self) -> &str {
-        &self.format
-    }
-}
-
-#[derive(Debug, Args)]
+#[derive(Debug, Args, derive_more::Deref)]
 pub(crate) struct ObjectFormat {
     /// Format output: 'json' or a Go template
     #[arg(short, long, value_name = "string", default_value = "")]
+    #[deref(forward)]
     format: String,
-}
-
-impl Deref for ObjectFormat {
-    type Target = str;
-
-    fn deref(&self) -> &str {
-        &self.format
-    }
 }
 
 #[derive(Debug, Args)]

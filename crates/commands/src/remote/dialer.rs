@@ -1,7 +1,7 @@
 //! Reaches a daemon through `shoal system dial-stdio` on its server.
 
 use std::{
-    fmt, io,
+    io,
     pin::Pin,
     process::Stdio,
     sync::Arc,
@@ -53,7 +53,8 @@ pub(super) fn endpoint_with(host: Arc<Ssh>, program: &str, fallbacks: Fallbacks)
     }))
 }
 
-#[derive(Debug)]
+#[derive(Debug, derive_more::Display)]
+#[display("{}", host.address())]
 struct SshDialer {
     host: Arc<Ssh>,
     fallbacks: Fallbacks,
@@ -161,12 +162,6 @@ impl Dialer for SshDialer {
 
     fn is_remote(&self) -> bool {
         true
-    }
-}
-
-impl fmt::Display for SshDialer {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}", self.host.address())
     }
 }
 

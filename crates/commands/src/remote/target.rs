@@ -1,7 +1,6 @@
 //! Selects the daemon from the flags, the environment and the current context.
 
 use std::{
-    fmt,
     io::{self, IsTerminal},
     path::{Path, PathBuf},
     sync::Arc,
@@ -117,20 +116,13 @@ pub(crate) struct Target<'a> {
     pub(crate) is_environment: bool,
 }
 
+#[derive(derive_more::Display)]
 pub(crate) enum Selection {
     Host(String),
+    #[display("the context {_0}")]
     Context(String),
+    #[display("this machine")]
     Default,
-}
-
-impl fmt::Display for Selection {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Host(host) => f.write_str(host),
-            Self::Context(name) => write!(f, "the context {name}"),
-            Self::Default => f.write_str("this machine"),
-        }
-    }
 }
 
 impl Selection {

@@ -33,12 +33,6 @@ impl TypedTime {
     }
 }
 
-impl fmt::Display for TypedTime {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}", self.at.strftime("%F %T %:z"))
-    }
-}
-
 /// The values of `--since` and `--until`.
 pub(crate) struct Range {
     since: Option<TypedTime>,

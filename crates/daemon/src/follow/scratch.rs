@@ -3,7 +3,6 @@
 use std::{
     fs::{self, DirBuilder, File, Permissions},
     io,
-    ops::Deref,
     os::{
         fd::AsRawFd as _,
         unix::fs::{DirBuilderExt as _, PermissionsExt as _, chown},
@@ -15,7 +14,8 @@ use std::{
 use shoal_process::{TOOL_GROUP, TOOL_USER};
 
 /// A directory of the tools' user. Dropping it removes it in the background.
-#[derive(Debug)]
+#[derive(Debug, derive_more::Deref)]
+#[deref(forward)]
 pub(super) struct Scratch(PathBuf);
 
 impl Scratch {
@@ -41,14 +41,6 @@ impl Scratch {
         fs::write(&path, format!("{}\n", text.trim().replace('\r', "")))?;
         fs::set_permissions(&path, Permissions::from_mode(0o600))?;
         chown(path, Some(TOOL_USER), None)
-    }
-}
-
-impl Deref for Scratch {
-    type Target = Path;
-
-    fn deref(&self) -> &Path {
-        &self.0
     }
 }
 

@@ -22,7 +22,8 @@ use super::{
 use crate::swarm::BoxDuplex;
 
 /// The API as served to one kind of caller. Cheap to clone.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
+#[debug("Api")]
 pub struct Api {
     router: Router,
     caller: Caller,
@@ -129,11 +130,5 @@ impl Api {
             headers.insert(header::WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
         }
         response
-    }
-}
-
-impl std::fmt::Debug for Api {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Api")
     }
 }

@@ -1,6 +1,6 @@
 //! The state that all request handlers share.
 
-use std::{ops::Deref, path::PathBuf, sync::Arc};
+use std::{path::PathBuf, sync::Arc};
 
 use axum::extract::FromRequestParts;
 use http::{StatusCode, request::Parts};
@@ -23,9 +23,11 @@ use crate::{
 };
 
 /// The parts of a node that serve the API. Cheap to clone.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug, derive_more::Deref)]
+#[debug("Backend")]
 pub struct Backend {
     /// Shared, because the backend is cloned several times for each request.
+    #[deref(forward)]
     parts: Arc<NodeParts>,
     /// The lease that the current request names. It applies to all writes of [`Self::manager`].
     pub(crate) lease: Option<LeaseId>,
@@ -41,14 +43,6 @@ pub struct NodeParts {
     pub(crate) buildkit: Server,
     pub(crate) request_counts: Arc<RequestCounts>,
     pub(crate) audit_log: Option<Arc<AuditLog>>,
-}
-
-impl Deref for Backend {
-    type Target = NodeParts;
-
-    fn deref(&self) -> &NodeParts {
-        &self.parts
-    }
 }
 
 impl Backend {
@@ -155,12 +149,6 @@ impl Backend {
             SwarmState::Error(reason) => Err(ApiError::unavailable(reason)),
             SwarmState::Locked => Err(ApiError::locked()),
         }
-    }
-}
-
-impl std::fmt::Debug for Backend {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Backend")
     }
 }
 

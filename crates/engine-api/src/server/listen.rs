@@ -2,7 +2,6 @@
 
 use std::{
     convert::Infallible,
-    fmt,
     future::Future,
     io,
     net::{IpAddr, Ipv4Addr, SocketAddr},
@@ -242,7 +241,8 @@ fn client_of(api: Api, needs_token: bool) -> Client {
 }
 
 /// Connects a client to the API in memory.
-#[derive(Debug)]
+#[derive(Debug, derive_more::Display)]
+#[display("this manager")]
 struct LocalDialer {
     api: Api,
     /// Requests are authenticated and audited like those of any remote client.
@@ -259,11 +259,5 @@ impl Dialer for LocalDialer {
             tokio::spawn(serve_stream(self.api.clone(), far));
         }
         Box::pin(async { Ok(client::Connection::new(near)) })
-    }
-}
-
-impl fmt::Display for LocalDialer {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("this manager")
     }
 }

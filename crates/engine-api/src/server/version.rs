@@ -27,7 +27,8 @@ pub(crate) const MIN: ApiVersion = ApiVersion {
 /// The client's version, in a request from a manager of the previous release. Its path has 1.51.
 const CLIENT_VERSION: HeaderName = HeaderName::from_static("x-shoal-api-version");
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, derive_more::Display)]
+#[display("{major}.{minor}")]
 pub(crate) struct ApiVersion {
     major: u32,
     pub(crate) minor: u32,
@@ -39,12 +40,6 @@ impl<S: Sync> FromRequestParts<S> for ApiVersion {
 
     async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Infallible> {
         Ok(parts.extensions.get().copied().unwrap_or(MAX))
-    }
-}
-
-impl std::fmt::Display for ApiVersion {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{}.{}", self.major, self.minor)
     }
 }
 

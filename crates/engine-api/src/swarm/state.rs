@@ -1,6 +1,6 @@
 //! A node's swarm state, and the requests that change it.
 
-use std::{collections::BTreeMap, fmt, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, time::Duration};
 
 use shoal_types::{
     NodeId,
@@ -12,7 +12,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use super::Control;
 
 /// A node's state in a swarm.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
 pub enum SwarmState {
     /// The node is not in a swarm.
     Inactive,
@@ -22,6 +22,7 @@ pub enum SwarmState {
     Error(String),
     /// The node is a restarted manager that waits for the unlock key.
     Locked,
+    #[debug("Active({})", _0.node)]
     Active(Box<ActiveSwarm>),
 }
 
@@ -52,28 +53,11 @@ pub struct ActiveSwarm {
     pub tokens: Tokens,
 }
 
-impl fmt::Debug for SwarmState {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Inactive => f.write_str("Inactive"),
-            Self::Pending(text) => f.debug_tuple("Pending").field(text).finish(),
-            Self::Error(text) => f.debug_tuple("Error").field(text).finish(),
-            Self::Locked => f.write_str("Locked"),
-            Self::Active(swarm) => f.debug_tuple("Active").field(&swarm.node).finish(),
-        }
-    }
-}
-
-#[derive(Clone, Default, PartialEq, Eq)]
+#[derive(Clone, Default, PartialEq, Eq, derive_more::Debug)]
+#[debug("Tokens(..)")]
 pub struct Tokens {
     pub worker: String,
     pub manager: String,
-}
-
-impl fmt::Debug for Tokens {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Tokens(..)")
-    }
 }
 
 /// A request to create a swarm with this node as its first manager.
@@ -108,7 +92,8 @@ pub struct InitRequest {
 }
 
 /// A request to join an existing swarm.
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq, derive_more::Debug)]
+#[debug("JoinRequest({remotes:?}, ..)")]
 pub struct JoinRequest {
     /// The address or interface to listen on, with a port. `None` selects 0.0.0.0:2377.
     pub listen: Option<String>,
@@ -121,18 +106,6 @@ pub struct JoinRequest {
     /// `SWMTKN-1-digest-secret`. The token determines the node's role.
     pub token: String,
     pub availability: Availability,
-}
-
-impl fmt::Debug for JoinRequest {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("JoinRequest")
-            .field("listen", &self.listen)
-            .field("advertise", &self.advertise)
-            .field("data_path", &self.data_path)
-            .field("remotes", &self.remotes)
-            .field("availability", &self.availability)
-            .finish_non_exhaustive()
-    }
 }
 
 /// A bidirectional byte stream.

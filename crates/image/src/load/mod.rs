@@ -34,21 +34,12 @@ use crate::{
 const DEPTH_MAX: usize = 3;
 
 /// A loaded image.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, derive_more::Display)]
 pub enum Loaded {
     /// "Loaded image: NAME"
     Reference(String),
     /// "Loaded image ID: ID"
     Id(ImageId),
-}
-
-impl std::fmt::Display for Loaded {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self {
-            Self::Reference(name) => f.write_str(name),
-            Self::Id(id) => id.fmt(f),
-        }
-    }
 }
 
 impl ImageStore {

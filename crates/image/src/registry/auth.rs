@@ -2,7 +2,6 @@
 
 use std::{
     collections::HashMap,
-    fmt,
     time::{Duration, Instant},
 };
 
@@ -42,8 +41,10 @@ pub enum ParseAuthError {
 }
 
 /// Credentials for one registry, as Docker's `AuthConfig`.
-#[derive(Clone, Default, PartialEq, Eq, Deserialize)]
+#[derive(Clone, Default, PartialEq, Eq, Deserialize, derive_more::Debug)]
 #[serde(default)]
+// Secrets stay out of logs.
+#[debug("RegistryAuth({username:?} at {server_address:?}, ..)")]
 pub struct RegistryAuth {
     pub username: String,
     pub password: String,
@@ -119,16 +120,6 @@ impl RegistryAuth {
             self.username, self.password, self.identity_token
         );
         Digest::of(all.as_bytes()).hex().to_owned()
-    }
-}
-
-/// Secrets stay out of logs.
-impl fmt::Debug for RegistryAuth {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("RegistryAuth")
-            .field("username", &self.username)
-            .field("server_address", &self.server_address)
-            .finish_non_exhaustive()
     }
 }
 

@@ -1,13 +1,12 @@
 //! The addresses of the Raft group's members.
 
-use std::fmt;
-
 use shoal_raft_store::{Leadership, Store};
 use shoal_types::{NodeId, wire::ManagerPeer};
 
 /// A member's address as stored in the Raft membership: `NODE@HOST:PORT`. The node id is checked
 /// against the peer's certificate.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, derive_more::Display)]
+#[display("{node}@{addr}")]
 pub(crate) struct MemberAddress {
     pub(crate) node: NodeId,
     pub(crate) addr: String,
@@ -22,12 +21,6 @@ impl MemberAddress {
     pub(crate) fn parse(text: &str) -> Option<Self> {
         let (node, addr) = text.split_once('@')?;
         Some(Self::new(node.parse().ok()?, addr))
-    }
-}
-
-impl fmt::Display for MemberAddress {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}@{}", self.node, self.addr)
     }
 }
 

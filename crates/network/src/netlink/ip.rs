@@ -1,9 +1,6 @@
 //! IPv4 and IPv6 addresses as they appear in netlink messages.
 
-use std::{
-    fmt,
-    net::{IpAddr, Ipv4Addr, Ipv6Addr},
-};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use ipnet::IpNet;
 use shoal_types::spec::{Ipv4Net, Ipv6Net};
@@ -13,7 +10,8 @@ pub(crate) const AF_INET6: u8 = 10;
 
 /// A subnet of either version: an address whose host bits are zero, and a prefix length.
 /// Netlink carries the two as separate fields.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, derive_more::Display)]
+#[display("{addr}/{prefix}")]
 pub struct Net {
     pub(crate) addr: IpAddr,
     pub(crate) prefix: u8,
@@ -78,12 +76,6 @@ impl From<Ipv6Net> for Net {
             addr: net.addr().into(),
             prefix: net.prefix(),
         }
-    }
-}
-
-impl fmt::Display for Net {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}/{}", self.addr, self.prefix)
     }
 }
 

@@ -3,7 +3,7 @@
 //! netlink-packet-wireguard 0.5 is not used, because it needs an older, incompatible version of
 //! netlink-packet-core.
 
-use std::{collections::BTreeMap, fmt, net::SocketAddr};
+use std::{collections::BTreeMap, net::SocketAddr};
 
 use aws_lc_rs::agreement::{PrivateKey, X25519};
 use netlink_packet_core::{NLM_F_ACK, NLM_F_DUMP};
@@ -47,14 +47,9 @@ const KEEP_ALIVE: u16 = 25;
 const PEERS_AT_ONCE: usize = 256;
 
 /// A node's private key.
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq, derive_more::Debug)]
+#[debug("SecretKey")]
 pub(crate) struct SecretKey([u8; 32]);
-
-impl fmt::Debug for SecretKey {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("SecretKey")
-    }
-}
 
 impl SecretKey {
     pub(crate) fn random() -> Self {

@@ -1,6 +1,6 @@
 //! What an operation gets from its caller.
 
-use std::{future::pending, ops::Deref, rc::Rc, sync::Arc};
+use std::{future::pending, rc::Rc, sync::Arc};
 
 use futures_util::{FutureExt as _, future::LocalBoxFuture};
 use shoal_api_types::{client::Client, wire::ServiceSpec};
@@ -68,8 +68,9 @@ pub trait Caller {
 }
 
 /// A client of the API, with the caller's reporter and services.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Deref)]
 pub struct Context {
+    #[deref]
     pub api: Client,
     pub reporter: Rc<dyn Reporter>,
     pub caller: Rc<dyn Caller>,
@@ -120,14 +121,6 @@ impl Context {
         } else {
             Ok(None)
         }
-    }
-}
-
-impl Deref for Context {
-    type Target = Client;
-
-    fn deref(&self) -> &Client {
-        &self.api
     }
 }
 

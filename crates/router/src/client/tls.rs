@@ -1,6 +1,5 @@
 //! The TLS configuration, which selects certificates by server name.
 
-use std::fmt;
 use std::sync::Arc;
 
 use rustls::ServerConfig;
@@ -53,6 +52,8 @@ fn self_signed() -> Result<CertifiedKey, rustls::Error> {
     Ok(CertifiedKey::new(vec![certificate.der().clone()], key))
 }
 
+#[derive(derive_more::Debug)]
+#[debug("Resolver")]
 struct Resolver {
     snapshot: watch::Receiver<Arc<Snapshot>>,
     self_signed: Arc<CertifiedKey>,
@@ -73,11 +74,5 @@ impl ResolvesServerCert for Resolver {
         name.and_then(|name| snapshot.certificates.find(name))
             .or_else(|| snapshot.certificates.fallback())
             .or_else(|| Some(self.self_signed.clone()))
-    }
-}
-
-impl fmt::Debug for Resolver {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Resolver")
     }
 }

@@ -20,7 +20,8 @@ use crate::mountinfo::{self, Mount};
 use crate::sys::mount::{CLONE, MountAttributes, parse_propagation, set_attributes};
 
 /// A file system to mount on a directory of the node.
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq, derive_more::Debug)]
+#[debug("HostMount({source:?} at {target:?}, {kind:?})")]
 pub struct HostMount {
     /// A device, an export, or with the option `bind` a directory.
     pub source: String,
@@ -30,17 +31,6 @@ pub struct HostMount {
     /// Comma-separated options, as in mount(8). Options that are not flags go to the file system. They may contain a
     /// password.
     pub options: String,
-}
-
-impl std::fmt::Debug for HostMount {
-    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        formatter
-            .debug_struct("HostMount")
-            .field("source", &self.source)
-            .field("target", &self.target)
-            .field("kind", &self.kind)
-            .finish_non_exhaustive()
-    }
 }
 
 impl Runtime {

@@ -34,18 +34,10 @@ pub struct Sandbox {
 }
 
 /// A handle to the node's supervisor; clones share one connection.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
+#[debug("Runtime({:?})", inner.config)]
 pub struct Runtime {
     pub(super) inner: Arc<Inner>,
-}
-
-impl std::fmt::Debug for Runtime {
-    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        formatter
-            .debug_struct("Runtime")
-            .field("config", &self.inner.config)
-            .finish_non_exhaustive()
-    }
 }
 
 impl Runtime {

@@ -45,6 +45,8 @@ pub struct ExecStart {
 }
 
 /// A process that was started. Dropping this does not end it.
+#[derive(derive_more::Debug)]
+#[debug("RunningExec({pid:?} in {container:?})")]
 pub struct RunningExec {
     /// Its pid on the host.
     pub pid: u32,
@@ -153,16 +155,6 @@ impl RunningExec {
             return Err(io::Error::new(io::ErrorKind::NotConnected, text));
         };
         terminal::set_size(open.get_ref().as_fd(), size)
-    }
-}
-
-impl std::fmt::Debug for RunningExec {
-    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        formatter
-            .debug_struct("RunningExec")
-            .field("pid", &self.pid)
-            .field("container", &self.container)
-            .finish_non_exhaustive()
     }
 }
 

@@ -23,8 +23,9 @@ use crate::process_info;
 use crate::seccomp::SeccompFilter;
 
 /// The status of a container.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, derive_more::Display)]
 #[serde(rename_all = "lowercase")]
+#[display(rename_all = "lowercase")]
 pub enum BundleStatus {
     /// It is being created.
     Creating,
@@ -36,18 +37,6 @@ pub enum BundleStatus {
     Paused,
     /// It has no process.
     Stopped,
-}
-
-impl std::fmt::Display for BundleStatus {
-    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        formatter.write_str(match self {
-            Self::Creating => "creating",
-            Self::Created => "created",
-            Self::Running => "running",
-            Self::Paused => "paused",
-            Self::Stopped => "stopped",
-        })
-    }
 }
 
 /// The state of a container, with the same fields as in runc.

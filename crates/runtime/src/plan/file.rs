@@ -1,7 +1,5 @@
 //! Secrets and configs: files that exist only in the container.
 
-use std::fmt;
-
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde::de::Error;
@@ -12,7 +10,9 @@ use super::error::InvalidSpec;
 /// A read-only file in a container, on a tmpfs that no other process sees. It is never written to disk, is not swapped if the
 /// kernel supports `noswap` (Linux 6.4), and is removed with the container. It hides a file of the same path in the image or
 /// in a mount.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, derive_more::Debug)]
+// Omits the content, which may be a secret.
+#[debug("ContainerFile({target:?}, {uid}:{gid}, {mode:o}, {} bytes)", data.len())]
 pub struct ContainerFile {
     /// Absolute path in the container.
     pub target: String,
@@ -25,20 +25,6 @@ pub struct ContainerFile {
     /// The content.
     #[serde(serialize_with = "encode", deserialize_with = "decode")]
     pub data: Vec<u8>,
-}
-
-/// Omits the content, which may be a secret.
-impl fmt::Debug for ContainerFile {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter
-            .debug_struct("ContainerFile")
-            .field("target", &self.target)
-            .field("uid", &self.uid)
-            .field("gid", &self.gid)
-            .field("mode", &format_args!("{:o}", self.mode))
-            .field("data", &format_args!("{} bytes", self.data.len()))
-            .finish()
-    }
 }
 
 pub(super) fn check(file: &ContainerFile) -> Result<(), InvalidSpec> {

@@ -79,27 +79,20 @@ pub struct State {
 }
 
 /// The holder of an address in a network.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, derive_more::Display)]
 pub enum AddressOwner {
     /// The address is the service's virtual IP.
+    #[display("service {_0}")]
     Service(ServiceId),
     /// A task holds its addresses until it has ended.
+    #[display("task {_0}")]
     Task(TaskId),
     /// A standalone container on this node.
+    #[display("a container on node {_0}")]
     Node(NodeId),
     /// The router of this node.
+    #[display("the router of node {_0}")]
     Router(NodeId),
-}
-
-impl std::fmt::Display for AddressOwner {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self {
-            Self::Service(id) => write!(f, "service {id}"),
-            Self::Task(id) => write!(f, "task {id}"),
-            Self::Node(id) => write!(f, "a container on node {id}"),
-            Self::Router(id) => write!(f, "the router of node {id}"),
-        }
-    }
 }
 
 impl State {

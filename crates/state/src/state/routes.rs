@@ -4,7 +4,7 @@
 //! routes, so a later parser cannot change how the log replays. It checks their host claims, and
 //! that they do not conflict with a service that publishes port 80 or 443.
 
-use std::{fmt, sync::Arc};
+use std::sync::Arc;
 
 use shoal_types::{
     ServiceId,
@@ -220,9 +220,11 @@ fn publishes(spec: &ServiceSpec, port: u16) -> bool {
 }
 
 /// The holder of a host claim.
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy, PartialEq, Eq, derive_more::Display)]
 enum Owner<'a> {
+    #[display("stack {_0}")]
     Stack(&'a str),
+    #[display("service {_0}")]
     Service(&'a str),
 }
 
@@ -240,15 +242,6 @@ impl<'a> Owner<'a> {
     /// Returns whether `route` of `service` belongs to this owner, or is shared with it.
     fn may_use(self, service: &Service, route: &Route) -> bool {
         Owner::of(&service.spec) == self || route.share.iter().any(|name| name == self.name())
-    }
-}
-
-impl fmt::Display for Owner<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Stack(name) => write!(f, "stack {name}"),
-            Self::Service(name) => write!(f, "service {name}"),
-        }
     }
 }
 

@@ -35,6 +35,8 @@ const LINGER: Duration = Duration::from_secs(1);
 const LINGER_BYTES: u64 = 64 << 10;
 
 /// An accepted connection.
+#[derive(derive_more::Debug)]
+#[debug("Incoming({purpose:?} from {identity:?} at {remote:?})")]
 pub struct Incoming {
     /// The identity in the node's certificate; `None` only if `purpose` needs none.
     pub identity: Option<Identity>,
@@ -43,16 +45,6 @@ pub struct Incoming {
     pub remote: SocketAddr,
     pub purpose: Purpose,
     pub stream: Stream,
-}
-
-impl std::fmt::Debug for Incoming {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Incoming")
-            .field("identity", &self.identity)
-            .field("remote", &self.remote)
-            .field("purpose", &self.purpose)
-            .finish_non_exhaustive()
-    }
 }
 
 /// The cluster port of a manager.

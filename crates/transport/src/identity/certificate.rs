@@ -1,6 +1,6 @@
 //! Parses node certificates.
 
-use std::{fmt, time::Duration};
+use std::time::Duration;
 
 use rustls::pki_types::CertificateDer;
 use shoal_types::{ClusterId, NodeId, Timestamp, spec::Role};
@@ -36,7 +36,8 @@ pub enum CertificateError {
 }
 
 /// A certificate's validity period, inclusive at both ends.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, derive_more::Display)]
+#[display("{} to {}", Utc(*not_before), Utc(*not_after))]
 pub struct Validity {
     pub not_before: Timestamp,
     pub not_after: Timestamp,
@@ -52,12 +53,6 @@ impl Validity {
     pub fn is_premature(&self, now: Timestamp) -> bool {
         let life = self.not_after.since(self.not_before.after(BACKDATE));
         now < self.not_before && self.not_before.after(BACKDATE).since(now) < life.mul_f64(0.9)
-    }
-}
-
-impl fmt::Display for Validity {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} to {}", Utc(self.not_before), Utc(self.not_after))
     }
 }
 

@@ -1,7 +1,5 @@
 //! The certificates that the managers obtain for the hosts of routes.
 
-use std::fmt;
-
 use serde::{Deserialize, Serialize};
 
 use crate::{Timestamp, Version};
@@ -16,14 +14,9 @@ pub fn is_local_host(host: &str) -> bool {
 }
 
 /// Text that `Debug` does not print, such as a private key.
-#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize, derive_more::Debug)]
+#[debug("Sensitive(..)")]
 pub struct Sensitive(pub String);
-
-impl fmt::Debug for Sensitive {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Sensitive(..)")
-    }
-}
 
 /// A certificate chain, leaf first, and the leaf's private key. Both are PEM.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

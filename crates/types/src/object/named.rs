@@ -251,7 +251,9 @@ impl fmt::Display for Kind {
 }
 
 /// The content of a secret or config.
-#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize, derive_more::Debug)]
+// Shows only the length of the data.
+#[debug("File({} bytes)", data.len())]
 pub struct File {
     pub data: Vec<u8>,
     /// The data is a Go template, expanded for each task.
@@ -266,13 +268,6 @@ impl File {
             data: data.into(),
             templated: false,
         }
-    }
-}
-
-/// Shows only the length of the data.
-impl fmt::Debug for File {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "File({} bytes)", self.data.len())
     }
 }
 

@@ -1,6 +1,6 @@
 //! Ranges of IPv4 or IPv6 client addresses.
 
-use std::{fmt, net::IpAddr, str::FromStr};
+use std::{net::IpAddr, str::FromStr};
 
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
@@ -9,7 +9,8 @@ use serde::{Deserialize, Serialize};
 ///
 /// Unlike a subnet, it keeps its host bits. These fields are its stored form, which differs from
 /// that of [`IpNet`].
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, derive_more::Display)]
+#[display("{addr}/{prefix}")]
 pub struct Cidr {
     pub addr: IpAddr,
     pub prefix: u8,
@@ -42,11 +43,5 @@ impl FromStr for Cidr {
             }
             _ => Err(ParseCidrError),
         }
-    }
-}
-
-impl fmt::Display for Cidr {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}/{}", self.addr, self.prefix)
     }
 }

@@ -6,7 +6,6 @@
 
 use std::{
     collections::BTreeMap,
-    fmt,
     net::{IpAddr, SocketAddr},
     ops::RangeInclusive,
 };
@@ -60,7 +59,8 @@ pub enum NetworkMode {
 }
 
 /// One host address of a published port.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, derive_more::Display)]
+#[display("{}:{target}/{protocol}", SocketAddr::new(*addr, *published))]
 pub struct PortAddress {
     pub addr: IpAddr,
     /// 0 if the cluster chooses the number. `target` then identifies the port.
@@ -198,13 +198,6 @@ impl Device {
     pub fn source(&self) -> &str {
         let (Self::Path { source, .. } | Self::Cdi(source)) = self;
         source
-    }
-}
-
-impl fmt::Display for PortAddress {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let host = SocketAddr::new(self.addr, self.published);
-        write!(f, "{host}:{}/{}", self.target, self.protocol)
     }
 }
 

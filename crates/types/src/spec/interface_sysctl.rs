@@ -1,14 +1,13 @@
 //! Sysctls of a container's interface in one network.
 
-use std::fmt;
-
 use serde::{Deserialize, Serialize};
 
 /// The maximum length of the option's value, in bytes.
 const MAX_LENGTH: usize = 4096;
 
 /// The setting `net.PROTOCOL.GROUP.IFNAME.NAME=VALUE`, in which `IFNAME` is a placeholder for the interface.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, derive_more::Display)]
+#[display("net.{}={value}", self.path("IFNAME").replace('/', "."))]
 pub struct InterfaceSysctl {
     protocol: String,
     group: String,
@@ -71,13 +70,6 @@ impl InterfaceSysctl {
 
     pub fn disables_ipv6(&self) -> bool {
         self.name == "disable_ipv6" && self.value != "0"
-    }
-}
-
-impl fmt::Display for InterfaceSysctl {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let path = self.path("IFNAME").replace('/', ".");
-        write!(f, "net.{path}={}", self.value)
     }
 }
 

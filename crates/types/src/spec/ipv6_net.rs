@@ -1,7 +1,6 @@
 //! IPv6 subnets.
 
 use std::{
-    fmt,
     net::{Ipv4Addr, Ipv6Addr},
     str::FromStr,
 };
@@ -11,7 +10,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 use super::{network::Ipv4Net, stored_net::StoredNet};
 
 /// An IPv6 network: an address whose host bits are zero, and a prefix length of 0–128.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, derive_more::Display)]
 pub struct Ipv6Net(ipnet::Ipv6Net);
 
 impl Ipv6Net {
@@ -95,12 +94,6 @@ impl FromStr for Ipv6Net {
                 "the address has host bits set; it should be {net}"
             )))
         }
-    }
-}
-
-impl fmt::Display for Ipv6Net {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}", self.0)
     }
 }
 

@@ -1,6 +1,6 @@
 //! The spec of a network, and IPv4 subnets.
 
-use std::{collections::BTreeMap, fmt, net::Ipv4Addr, str::FromStr};
+use std::{collections::BTreeMap, net::Ipv4Addr, str::FromStr};
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
@@ -80,7 +80,7 @@ pub struct Ipam {
 }
 
 /// An IPv4 network: an address whose host bits are zero, and a prefix length of 0–32.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, derive_more::Display)]
 pub struct Ipv4Net(ipnet::Ipv4Net);
 
 impl Ipv4Net {
@@ -161,12 +161,6 @@ impl FromStr for Ipv4Net {
         } else {
             Err(error("the address has host bits set"))
         }
-    }
-}
-
-impl fmt::Display for Ipv4Net {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}", self.0)
     }
 }
 

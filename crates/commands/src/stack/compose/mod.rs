@@ -3,8 +3,6 @@
 #[cfg(test)]
 mod key_tests;
 
-use std::ops::Deref;
-
 use clap::{ArgMatches, Args, Command, FromArgMatches};
 pub(crate) use shoal_compose::*;
 
@@ -32,16 +30,8 @@ struct Flags {
 }
 
 /// The [`Sources`] that a command line selects.
-#[derive(Debug, Default)]
+#[derive(Debug, Default, derive_more::Deref)]
 pub(crate) struct SourceArgs(pub(crate) Sources);
-
-impl Deref for SourceArgs {
-    type Target = Sources;
-
-    fn deref(&self) -> &Sources {
-        &self.0
-    }
-}
 
 impl Args for SourceArgs {
     fn augment_args(command: Command) -> Command {

@@ -65,14 +65,9 @@ pub(crate) struct Caller {
     cluster: Option<Cluster>,
 }
 
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
+#[debug("Cluster")]
 struct Cluster(Arc<dyn Membership>);
-
-impl std::fmt::Debug for Cluster {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Cluster")
-    }
-}
 
 impl Caller {
     pub(in crate::server) fn new(origin: Origin, grant: Grant) -> Self {

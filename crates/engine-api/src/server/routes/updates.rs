@@ -34,13 +34,9 @@ const MAX_RECIPE: usize = 256 << 10;
 const MAX_SOURCES: usize = 64 << 10;
 
 /// The registry client of this node, with its mirrors and certificates.
+#[derive(derive_more::Debug)]
+#[debug("NodeRegistries")]
 pub struct NodeRegistries(pub ImageStore);
-
-impl std::fmt::Debug for NodeRegistries {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("NodeRegistries").finish_non_exhaustive()
-    }
-}
 
 impl Registries for NodeRegistries {
     fn digest<'a>(

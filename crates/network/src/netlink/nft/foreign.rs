@@ -1,7 +1,5 @@
 //! Reads and changes chains that belong to other programs.
 
-use std::fmt;
-
 use netlink_packet_core::{NLM_F_ACK, NLM_F_APPEND, NLM_F_CREATE};
 
 use super::{
@@ -17,17 +15,12 @@ const FAMILIES: [u8; 3] = [NFPROTO_IPV4, NFPROTO_IPV6, NFPROTO_INET];
 const NF_DROP: u32 = 0;
 
 /// Identifies a chain in any table.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, derive_more::Display)]
+#[display("{table} {chain}")]
 pub(crate) struct ChainName {
     pub(crate) family: u8,
     pub(crate) table: String,
     pub(crate) chain: String,
-}
-
-impl fmt::Display for ChainName {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} {}", self.table, self.chain)
-    }
 }
 
 impl ChainName {

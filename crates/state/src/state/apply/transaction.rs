@@ -7,19 +7,13 @@ use shoal_types::{Timestamp, object::Meta};
 use crate::{ObjectChange, State};
 
 /// The state while one command is applied. It can be read through `Deref`, and changed only through [`Self::set`].
+#[derive(derive_more::Deref)]
 pub(super) struct Transaction<'a> {
+    #[deref(forward)]
     state: &'a mut State,
     changes: Vec<ObjectChange>,
     started_at: Timestamp,
     pub(super) edited_projects: BTreeSet<String>,
-}
-
-impl std::ops::Deref for Transaction<'_> {
-    type Target = State;
-
-    fn deref(&self) -> &State {
-        self.state
-    }
 }
 
 impl<'a> Transaction<'a> {

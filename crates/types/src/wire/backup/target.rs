@@ -1,6 +1,6 @@
 //! The address and credentials of the storage that holds a cluster's backups.
 
-use std::{fmt, net::Ipv6Addr};
+use std::net::Ipv6Addr;
 
 use serde::{Deserialize, Serialize};
 
@@ -14,8 +14,9 @@ const FORMS: &str = "use s3:https://HOST/BUCKET, rest:https://HOST/PATH, sftp:US
                      sftp://USER@HOST:PORT//PATH or the absolute path of a directory";
 
 /// Fields that do not apply are empty. `Display` prints the address, which has no credentials.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, derive_more::Display)]
 #[serde(default)]
+#[display("{address}")]
 pub struct Target {
     /// In restic's syntax.
     pub address: String,
@@ -46,12 +47,6 @@ pub enum Location<'a> {
         port: u16,
         path: &'a str,
     },
-}
-
-impl fmt::Display for Target {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.pad(&self.address)
-    }
 }
 
 impl Target {

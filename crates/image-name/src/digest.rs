@@ -2,6 +2,7 @@
 
 use std::{io, str::FromStr};
 
+use derive_more::Display;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
@@ -23,16 +24,7 @@ pub enum ParseDigestError {
 
 /// `sha256:` and 64 lowercase hexadecimal characters (OCI image-spec, descriptor.md).
 #[derive(
-    Clone,
-    PartialEq,
-    Eq,
-    PartialOrd,
-    Ord,
-    Hash,
-    Serialize,
-    Deserialize,
-    derive_more::Display,
-    derive_more::Debug,
+    Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Display, derive_more::Debug,
 )]
 #[serde(try_from = "String", into = "String")]
 #[debug("{_0}")]
@@ -94,9 +86,7 @@ impl From<Digest> for String {
 }
 
 /// The ID of an image, which is the digest of the exact bytes of its configuration document.
-#[derive(
-    Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, derive_more::Display,
-)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Display)]
 #[serde(transparent)]
 pub struct ImageId(pub Digest);
 

@@ -13,6 +13,7 @@ mod legacy;
 
 use std::{cell::Cell, time::Duration};
 
+use derive_more::Display;
 use serde::{Deserialize, Deserializer, Serialize};
 
 /// The layout of encoded fields. Each format has all fields of the earlier ones.
@@ -60,7 +61,7 @@ impl Format {
     Hash,
     Serialize,
     Deserialize,
-    derive_more::Display,
+    Display,
 )]
 pub struct FeatureLevel(pub u16);
 

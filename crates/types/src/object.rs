@@ -61,6 +61,7 @@ use serde::{Deserialize, Serialize};
 pub use stack::{
     ApiListeners, Expiry, PurgeReport, PurgeRequest, PurgeVerdict, StackData, StackRemoval,
 };
+use strum::IntoStaticStr;
 pub use token::{AccessRole, Grant, InvalidGrant, TokenState};
 pub use updates::{Candidate, CandidateStage, ImageWatch, Recipe, RecipeService, UpdatePolicy};
 
@@ -287,7 +288,10 @@ pub struct NodeStatus {
     pub since: Timestamp,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(
+    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, IntoStaticStr,
+)]
+#[strum(serialize_all = "kebab-case")]
 pub enum NodeState {
     /// The node has not connected since the leader changed.
     Unknown,
@@ -300,12 +304,7 @@ pub enum NodeState {
 
 impl NodeState {
     pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Unknown => "unknown",
-            Self::Down => "down",
-            Self::Ready => "ready",
-            Self::Disconnected => "disconnected",
-        }
+        self.into()
     }
 }
 
@@ -411,7 +410,8 @@ pub struct UpdateStatus {
     pub message: String,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, IntoStaticStr)]
+#[strum(serialize_all = "snake_case")]
 pub enum UpdateState {
     Updating,
     Paused,
@@ -423,14 +423,7 @@ pub enum UpdateState {
 
 impl UpdateState {
     pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Updating => "updating",
-            Self::Paused => "paused",
-            Self::Completed => "completed",
-            Self::RollbackStarted => "rollback_started",
-            Self::RollbackPaused => "rollback_paused",
-            Self::RollbackCompleted => "rollback_completed",
-        }
+        self.into()
     }
 }
 

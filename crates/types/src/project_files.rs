@@ -11,6 +11,7 @@ pub use crate::labels::HOST_PATHS_LABEL;
 pub use crate::labels::MODES_LABEL;
 pub use crate::labels::PATHS_LABEL;
 use crate::spec::{MountKind, TaskSpec};
+use strum::{EnumString, IntoStaticStr};
 
 /// The label of a volume mount that replaces a path of the project. Its value is that path.
 pub const PATH_LABEL: &str = "shoal.path";
@@ -30,7 +31,8 @@ pub const CONFLICT_STATUS: &str = "conflicting files";
 const PREFIX: &str = "files.invalid/project@";
 
 /// What happens to a file that both a service and a deployment have changed.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, IntoStaticStr, EnumString)]
+#[strum(serialize_all = "kebab-case")]
 pub enum Update {
     /// The deployment fails.
     Stop,
@@ -46,13 +48,7 @@ pub enum Update {
 
 impl Update {
     pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Stop => "stop",
-            Self::Keep => "keep",
-            Self::Replace => "replace",
-            Self::Data => "data",
-            Self::KeepData => "keep-data",
-        }
+        self.into()
     }
 
     pub fn is_data(self) -> bool {
@@ -73,15 +69,7 @@ impl Update {
     }
 
     pub fn parse(value: &str) -> Option<Self> {
-        let mut all = [
-            Self::Stop,
-            Self::Keep,
-            Self::Replace,
-            Self::Data,
-            Self::KeepData,
-        ]
-        .into_iter();
-        all.find(|rule| rule.as_str() == value)
+        value.parse().ok()
     }
 }
 

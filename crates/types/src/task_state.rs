@@ -1,8 +1,9 @@
 //! The task lifecycle (SwarmKit `design/task_model.md`, `api/types.proto`).
 
-use std::{borrow::Cow, fmt};
+use std::borrow::Cow;
 
 use serde::{Deserialize, Serialize};
+use strum::{Display, IntoStaticStr};
 
 use crate::{ContainerId, Timestamp, spec::PortConfig};
 
@@ -16,8 +17,21 @@ use crate::{ContainerId, Timestamp, spec::PortConfig};
 /// | agent | Accepted … Rejected |
 /// | leader, when the node is gone | Orphaned |
 #[derive(
-    Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
+    Debug,
+    Clone,
+    Copy,
+    Default,
+    PartialEq,
+    Eq,
+    PartialOrd,
+    Ord,
+    Hash,
+    Serialize,
+    Deserialize,
+    IntoStaticStr,
+    Display,
 )]
+#[strum(serialize_all = "kebab-case")]
 pub enum TaskState {
     /// Created; network and ports not yet allocated.
     #[default]
@@ -58,28 +72,7 @@ impl TaskState {
 
     /// Returns Docker's name for the state, as in the API and `service ps`.
     pub fn as_str(self) -> &'static str {
-        match self {
-            Self::New => "new",
-            Self::Pending => "pending",
-            Self::Assigned => "assigned",
-            Self::Accepted => "accepted",
-            Self::Preparing => "preparing",
-            Self::Ready => "ready",
-            Self::Starting => "starting",
-            Self::Running => "running",
-            Self::Complete => "complete",
-            Self::Shutdown => "shutdown",
-            Self::Failed => "failed",
-            Self::Rejected => "rejected",
-            Self::Remove => "remove",
-            Self::Orphaned => "orphaned",
-        }
-    }
-}
-
-impl fmt::Display for TaskState {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.pad(self.as_str())
+        self.into()
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::str::FromStr;
 
+use derive_more::Display;
 use serde::{Deserialize, Serialize};
 
 /// The start of the reason why a swarm that encrypts its traffic refuses a node.
@@ -19,7 +20,7 @@ pub const NO_WIREGUARD: &str =
     Hash,
     Serialize,
     Deserialize,
-    derive_more::Display,
+    Display,
     derive_more::Debug,
 )]
 #[display("{}", hex::encode(_0))]

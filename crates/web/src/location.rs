@@ -5,6 +5,7 @@
 use std::fmt;
 
 use shoal_api_types::wire::{OverviewQuery, OverviewTable as Table};
+use strum::{IntoStaticStr, VariantArray};
 
 use crate::{
     job::Job,
@@ -43,16 +44,22 @@ pub(crate) struct Location {
     pub(crate) logs: LogFilter,
 }
 
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, IntoStaticStr, VariantArray)]
+#[strum(serialize_all = "kebab-case")]
 pub(crate) enum View {
     #[default]
+    #[strum(serialize = "")]
     Overview,
     Problems,
+    #[strum(serialize = "projects")]
     Stacks,
+    #[strum(serialize = "project")]
     Stack,
     Deployments,
     Rollback,
+    #[strum(serialize = "restore-points")]
     Points,
+    #[strum(serialize = "project-logs")]
     StackLogs,
     Services,
     Service,
@@ -71,56 +78,10 @@ pub(crate) enum View {
 }
 
 impl View {
-    pub(crate) const ALL: [Self; 22] = [
-        Self::Overview,
-        Self::Problems,
-        Self::Stacks,
-        Self::Stack,
-        Self::Deployments,
-        Self::Rollback,
-        Self::Points,
-        Self::StackLogs,
-        Self::Services,
-        Self::Service,
-        Self::Logs,
-        Self::Shell,
-        Self::Routes,
-        Self::Nodes,
-        Self::Node,
-        Self::Volumes,
-        Self::Runs,
-        Self::Events,
-        Self::Alerts,
-        Self::Team,
-        Self::Change,
-        Self::Operation,
-    ];
+    pub(crate) const ALL: &[Self] = <Self as VariantArray>::VARIANTS;
 
     pub(crate) fn path(self) -> &'static str {
-        match self {
-            Self::Overview => "",
-            Self::Problems => "problems",
-            Self::Stacks => "projects",
-            Self::Stack => "project",
-            Self::Deployments => "deployments",
-            Self::Rollback => "rollback",
-            Self::Points => "restore-points",
-            Self::StackLogs => "project-logs",
-            Self::Services => "services",
-            Self::Service => "service",
-            Self::Logs => "logs",
-            Self::Shell => "shell",
-            Self::Routes => "routes",
-            Self::Nodes => "nodes",
-            Self::Node => "node",
-            Self::Volumes => "volumes",
-            Self::Runs => "runs",
-            Self::Events => "events",
-            Self::Alerts => "alerts",
-            Self::Team => "team",
-            Self::Change => "change",
-            Self::Operation => "operation",
-        }
+        self.into()
     }
 
     /// Whether the view is a tab of one stack.
@@ -160,7 +121,7 @@ impl Location {
         // Releases up to 0.5.0 called a project a stack.
         let path = &path.replacen("stack", "project", 1);
         let location = Self {
-            view: View::ALL.into_iter().find(|view| view.path() == path)?,
+            view: *View::ALL.iter().find(|view| view.path() == path)?,
             name: fields.get("name").to_owned(),
             task: fields.get("task").to_owned(),
             search: fields.get("q").to_owned(),
@@ -307,7 +268,7 @@ mod tests {
     #[test]
     fn a_link_leads_to_its_location_whatever_the_names_contain() {
         let name = "../a&b=c#\"<é> +%41";
-        for view in View::ALL {
+        for &view in View::ALL {
             let location = Location {
                 task: name.into(),
                 search: name.into(),

@@ -1,6 +1,7 @@
 //! The list of problems and the overview of a swarm. Docker lacks these objects.
 
 use serde::{Deserialize, Serialize};
+use strum::{IntoStaticStr, VariantArray};
 
 use super::{
     common::{Version, object},
@@ -31,7 +32,8 @@ pub enum Condition {
 }
 
 /// A table of the [`Overview`].
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, IntoStaticStr, VariantArray)]
+#[strum(serialize_all = "kebab-case")]
 pub enum OverviewTable {
     Problems,
     Stacks,
@@ -46,30 +48,10 @@ pub enum OverviewTable {
 }
 
 impl OverviewTable {
-    pub const ALL: [Self; 9] = [
-        Self::Problems,
-        Self::Stacks,
-        Self::Services,
-        Self::Tasks,
-        Self::Nodes,
-        Self::Routes,
-        Self::Volumes,
-        Self::Runs,
-        Self::Schedules,
-    ];
+    pub const ALL: &[Self] = <Self as VariantArray>::VARIANTS;
 
     pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Problems => "problems",
-            Self::Stacks => "stacks",
-            Self::Services => "services",
-            Self::Tasks => "tasks",
-            Self::Nodes => "nodes",
-            Self::Routes => "routes",
-            Self::Volumes => "volumes",
-            Self::Runs => "runs",
-            Self::Schedules => "schedules",
-        }
+        self.into()
     }
 }
 

@@ -5,8 +5,6 @@ mod parse;
 mod tests;
 pub(crate) mod zone;
 
-use std::fmt;
-
 use jiff::Timestamp;
 use shoal_api_types::wire::Time;
 

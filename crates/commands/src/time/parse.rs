@@ -21,7 +21,8 @@ pub(crate) struct Clock {
     pub(crate) zone: Result<TimeZone, String>,
 }
 
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, derive_more::Display)]
+#[display("{}", at.strftime("%F %T %:z"))]
 pub(crate) struct TypedTime {
     pub(crate) at: Zoned,
     pub(crate) notation: Notation,

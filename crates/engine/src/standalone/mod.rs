@@ -18,6 +18,7 @@ use std::net::{Ipv4Addr, Ipv6Addr};
 use serde::{Deserialize, Serialize};
 use shoal_network::EndpointOptions;
 use shoal_types::Timestamp;
+use strum::IntoStaticStr;
 
 use crate::{
     blueprint::{Blueprint, PortBinding},
@@ -204,7 +205,8 @@ pub struct End {
 }
 
 /// A container's status, as Docker reports it.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, IntoStaticStr)]
+#[strum(serialize_all = "kebab-case")]
 pub enum Status {
     #[default]
     Created,
@@ -217,14 +219,7 @@ pub enum Status {
 
 impl Status {
     pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Created => "created",
-            Self::Running => "running",
-            Self::Paused => "paused",
-            Self::Restarting => "restarting",
-            Self::Exited => "exited",
-            Self::Removing => "removing",
-        }
+        self.into()
     }
 
     /// Whether the container has processes, or is about to.

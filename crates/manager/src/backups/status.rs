@@ -8,6 +8,7 @@ use shoal_types::{
     object::{BackupFailure, LastBackup, Volume},
     spec::{BackupTimes, stack_of},
 };
+use strum::IntoStaticStr;
 
 use super::subject::{self, Subject, past};
 
@@ -38,7 +39,8 @@ pub struct BackupStatus {
     pub maintenance_error: Option<String>,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, IntoStaticStr)]
+#[strum(serialize_all = "kebab-case")]
 pub enum BackupHealth {
     Off,
     /// The first backup is not late yet.
@@ -52,13 +54,7 @@ pub enum BackupHealth {
 
 impl BackupHealth {
     pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Off => "off",
-            Self::Pending => "pending",
-            Self::Current => "current",
-            Self::Missing => "missing",
-            Self::Overdue => "overdue",
-        }
+        self.into()
     }
 }
 

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
+use strum::{EnumString, IntoStaticStr};
 
 use super::certificate::Sensitive;
 use crate::Timestamp;
@@ -24,7 +25,8 @@ pub struct AlertState {
 }
 
 /// The kind of request that an alert sends.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, IntoStaticStr, EnumString)]
+#[strum(serialize_all = "kebab-case")]
 pub enum AlertFormat {
     Json,
     Slack,
@@ -37,26 +39,8 @@ pub enum AlertFormat {
 }
 
 impl AlertFormat {
-    pub const ALL: [Self; 7] = [
-        Self::Json,
-        Self::Slack,
-        Self::Text,
-        Self::Alertmanager,
-        Self::Heartbeat,
-        Self::Discord,
-        Self::Teams,
-    ];
-
     pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Json => "json",
-            Self::Slack => "slack",
-            Self::Text => "text",
-            Self::Alertmanager => "alertmanager",
-            Self::Heartbeat => "heartbeat",
-            Self::Discord => "discord",
-            Self::Teams => "teams",
-        }
+        self.into()
     }
 
     /// Returns whether requests are repeated at [`AlertState::interval`].

@@ -7,6 +7,7 @@ use std::{
 };
 
 use serde::{Deserialize, Serialize};
+use strum::{EnumString, IntoStaticStr};
 
 use super::Deployer;
 use crate::{Allow, NodeId};
@@ -75,7 +76,10 @@ impl Fork {
     }
 }
 
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(
+    Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, IntoStaticStr, EnumString,
+)]
+#[strum(serialize_all = "kebab-case")]
 pub enum ForkPurpose {
     #[default]
     Debugging,
@@ -85,17 +89,12 @@ pub enum ForkPurpose {
 
 impl ForkPurpose {
     pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Debugging => "debugging",
-            Self::Preview => "preview",
-            Self::Rehearsal => "rehearsal",
-        }
+        self.into()
     }
 
     /// The inverse of [`as_str`](Self::as_str).
     pub fn parse(text: &str) -> Option<Self> {
-        let mut all = [Self::Debugging, Self::Preview, Self::Rehearsal].into_iter();
-        all.find(|purpose| purpose.as_str() == text)
+        text.parse().ok()
     }
 }
 

@@ -6,6 +6,7 @@ mod hold;
 mod state;
 
 use serde::{Deserialize, Serialize};
+use strum::{EnumString, IntoStaticStr, VariantArray};
 
 pub use self::{
     hold::{Held, Hold, LeftData, Members, Migration, RenamePhase, Renaming},
@@ -13,7 +14,8 @@ pub use self::{
 };
 
 /// What a project is doing.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, IntoStaticStr)]
+#[strum(serialize_all = "kebab-case")]
 pub enum Activity {
     #[default]
     Idle,
@@ -23,6 +25,7 @@ pub enum Activity {
     Unfinished,
     Restoring,
     /// A restore has failed, and left volumes from different moments.
+    #[strum(serialize = "partly restored")]
     PartlyRestored,
     /// The project is a fork whose data is being copied.
     Forking,
@@ -40,6 +43,7 @@ pub enum Activity {
     },
     Stopped,
     /// Some services are stopped, as after an interrupted stop or start.
+    #[strum(serialize = "partly stopped")]
     PartlyStopped,
 }
 
@@ -88,8 +92,21 @@ impl Rename {
 }
 
 /// What a user or the leader wants to do with a project.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(
+    Debug,
+    Clone,
+    Copy,
+    Default,
+    PartialEq,
+    Eq,
+    Serialize,
+    Deserialize,
+    IntoStaticStr,
+    VariantArray,
+    EnumString,
+)]
 #[serde(rename_all = "snake_case")]
+#[strum(serialize_all = "kebab-case")]
 pub enum Action {
     /// A person's deployment or rollback.
     #[default]
@@ -115,43 +132,15 @@ pub enum Action {
 }
 
 impl Action {
-    pub const ALL: [Self; 13] = [
-        Self::Deploy,
-        Self::Update,
-        Self::Variables,
-        Self::Restart,
-        Self::Scale,
-        Self::Stop,
-        Self::Start,
-        Self::Rename,
-        Self::Migrate,
-        Self::Restore,
-        Self::Fork,
-        Self::Backup,
-        Self::Remove,
-    ];
+    pub const ALL: &[Self] = <Self as VariantArray>::VARIANTS;
 
     pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Deploy => "deploy",
-            Self::Update => "update",
-            Self::Variables => "variables",
-            Self::Restart => "restart",
-            Self::Scale => "scale",
-            Self::Stop => "stop",
-            Self::Start => "start",
-            Self::Rename => "rename",
-            Self::Migrate => "migrate",
-            Self::Restore => "restore",
-            Self::Fork => "fork",
-            Self::Backup => "backup",
-            Self::Remove => "remove",
-        }
+        self.into()
     }
 
     /// The inverse of [`as_str`](Self::as_str).
     pub fn parse(text: &str) -> Option<Self> {
-        Self::ALL.into_iter().find(|own| own.as_str() == text)
+        text.parse().ok()
     }
 
     /// Returns whether a client performs it under the lease. The leader performs the others.
@@ -185,20 +174,7 @@ pub enum Verdict {
 
 impl Activity {
     pub fn as_str(&self) -> &'static str {
-        match self {
-            Self::Idle => "idle",
-            Self::Deploying => "deploying",
-            Self::Unfinished => "unfinished",
-            Self::Restoring => "restoring",
-            Self::PartlyRestored => "partly restored",
-            Self::Forking => "forking",
-            Self::Renaming(_) => "renaming",
-            Self::Renamed { .. } => "renamed",
-            Self::Migrating => "migrating",
-            Self::Removing { .. } => "removing",
-            Self::Stopped => "stopped",
-            Self::PartlyStopped => "partly stopped",
-        }
+        self.into()
     }
 
     /// Returns every activity, with the given details.

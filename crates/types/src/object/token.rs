@@ -1,8 +1,9 @@
 //! Access tokens, and the access that they grant.
 
-use std::{fmt, str::FromStr};
+use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
+use strum::{Display, IntoStaticStr};
 
 use crate::{Allow, Timestamp, spec::check_stack_name};
 
@@ -14,8 +15,22 @@ const MAX_PREFIX: usize = 50;
 const MAX_STACKS: usize = 200;
 
 /// The role of an API client. Each role includes the roles before it.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(
+    Debug,
+    Clone,
+    Copy,
+    Default,
+    PartialEq,
+    Eq,
+    PartialOrd,
+    Ord,
+    Serialize,
+    Deserialize,
+    IntoStaticStr,
+    Display,
+)]
 #[serde(rename_all = "snake_case")]
+#[strum(serialize_all = "kebab-case")]
 pub enum AccessRole {
     /// Lists and inspects objects, and reads events and metrics.
     #[default]
@@ -32,18 +47,7 @@ impl AccessRole {
     pub const ALL: [Self; 4] = [Self::Discover, Self::Read, Self::Deploy, Self::Admin];
 
     pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Discover => "discover",
-            Self::Read => "read",
-            Self::Deploy => "deploy",
-            Self::Admin => "admin",
-        }
-    }
-}
-
-impl fmt::Display for AccessRole {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.pad(self.as_str())
+        self.into()
     }
 }
 

@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
+use strum::IntoStaticStr;
 
 use crate::{NodeId, Slot, Timestamp};
 
@@ -102,7 +103,10 @@ pub struct Move {
 }
 
 /// The phases of a move, in order. The source is the home in all of them.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(
+    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, IntoStaticStr,
+)]
+#[strum(serialize_all = "kebab-case")]
 pub enum MovePhase {
     /// The source or the target is busy with another move.
     Queued,
@@ -116,12 +120,7 @@ pub enum MovePhase {
 
 impl MovePhase {
     pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Queued => "queued",
-            Self::Copying => "copying",
-            Self::Stopping => "stopping",
-            Self::Syncing => "syncing",
-        }
+        self.into()
     }
 }
 

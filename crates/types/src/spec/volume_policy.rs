@@ -1,11 +1,26 @@
 //! The policy for a service's local volumes.
 
-use std::{fmt, str::FromStr};
+use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
+use strum::{Display, IntoStaticStr};
 
 /// Determines where a task runs when the home of its volume is drained or lost. Later variants are stricter.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(
+    Debug,
+    Clone,
+    Copy,
+    Default,
+    PartialEq,
+    Eq,
+    PartialOrd,
+    Ord,
+    Serialize,
+    Deserialize,
+    IntoStaticStr,
+    Display,
+)]
+#[strum(serialize_all = "kebab-case")]
 pub enum VolumePolicy {
     /// Tasks ignore homes, as in Swarm.
     Any,
@@ -24,17 +39,7 @@ impl VolumePolicy {
     pub const PREFER: &str = "prefer";
 
     pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Any => "any",
-            Self::Follow => "follow",
-            Self::Stay => "stay",
-        }
-    }
-}
-
-impl fmt::Display for VolumePolicy {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.pad(self.as_str())
+        self.into()
     }
 }
 

@@ -6,6 +6,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use serde::{Deserialize, Serialize};
+use strum::IntoStaticStr;
 
 use crate::{ClusterId, TaskId, Timestamp, object::Sensitive};
 
@@ -145,7 +146,8 @@ pub struct Progress {
     pub total_bytes: u64,
 }
 
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, IntoStaticStr)]
+#[strum(serialize_all = "kebab-case")]
 pub enum Phase {
     /// The node is busy with another job.
     #[default]
@@ -160,14 +162,7 @@ pub enum Phase {
 
 impl Phase {
     pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Queued => "queued",
-            Self::Copying => "copying",
-            Self::Uploading => "uploading",
-            Self::Restoring => "restoring",
-            Self::Starting => "starting",
-            Self::Running => "running",
-        }
+        self.into()
     }
 }
 

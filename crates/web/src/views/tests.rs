@@ -275,7 +275,7 @@ fn render(location: Location, role: AccessRole, data: Data) -> String {
 
 #[test]
 fn hostile_text_stays_text_and_nothing_is_inline() {
-    let mut pages = Vec::from(View::ALL.map(|view| {
+    let pages = View::ALL.iter().map(|&view| {
         let location = Location {
             task: HOSTILE.into(),
             search: HOSTILE.into(),
@@ -285,7 +285,8 @@ fn hostile_text_stays_text_and_nothing_is_inline() {
             ..view.of(HOSTILE)
         };
         render(location, AccessRole::Admin, sample(HOSTILE))
-    }));
+    });
+    let mut pages: Vec<_> = pages.collect();
     let text = || HOSTILE.to_owned();
     let reply = Reply {
         keys: wire::FollowKeys {
@@ -388,7 +389,7 @@ fn a_viewer_is_offered_only_the_actions_of_its_role() {
 
 #[test]
 fn a_view_without_rows_says_why() {
-    for view in View::ALL {
+    for &view in View::ALL {
         let page = render(view.of("web"), AccessRole::Admin, Data::default());
         assert!(page.contains("empty") && !page.contains("<table"), "{page}");
     }

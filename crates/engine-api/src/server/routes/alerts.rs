@@ -111,7 +111,7 @@ fn body(spec: wire::AlertSpec) -> ApiResult<AlertState> {
 fn parse_format(name: &str) -> Option<AlertFormat> {
     match name {
         "" => Some(AlertFormat::Json),
-        name => AlertFormat::ALL.into_iter().find(|f| f.as_str() == name),
+        name => name.parse().ok(),
     }
 }
 

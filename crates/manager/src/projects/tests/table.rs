@@ -141,7 +141,7 @@ fn attempt(mut world: World, action: Action) -> Result<(), ControlError> {
 #[test]
 fn every_action_in_every_activity_gets_the_verdict_of_the_table() {
     for activity in activities() {
-        for action in Action::ALL {
+        for &action in Action::ALL {
             let verdict = match attempt(world_in(&activity), action) {
                 Ok(()) => Verdict::Allow,
                 Err(ControlError::NameConflict { .. }) => Verdict::Wait,
@@ -196,12 +196,16 @@ fn table() -> String {
     let mut rows = vec![
         format!(
             "| Project | {} |",
-            Action::ALL.map(Action::as_str).join(" | ")
+            Action::ALL
+                .iter()
+                .map(|own| own.as_str())
+                .collect::<Vec<_>>()
+                .join(" | ")
         ),
         format!("|---|{}", "---|".repeat(Action::ALL.len())),
     ];
     for activity in activities() {
-        let cells = Action::ALL.map(|action| {
+        let cells = Action::ALL.iter().map(|&action| {
             match ["shop", "store"].map(|name| activity.verdict(name, action)) {
                 [Verdict::Allow, _] => "yes",
                 [Verdict::Wait, _] => "wait",
@@ -209,7 +213,11 @@ fn table() -> String {
                 _ => "no",
             }
         });
-        rows.push(format!("| {} | {} |", activity.as_str(), cells.join(" | ")));
+        rows.push(format!(
+            "| {} | {} |",
+            activity.as_str(),
+            cells.collect::<Vec<_>>().join(" | ")
+        ));
     }
     rows.join("\n")
 }

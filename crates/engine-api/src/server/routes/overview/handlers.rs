@@ -138,9 +138,10 @@ fn selection<'a>(caller: &'a Caller, query: &'a Query) -> ApiResult<Selection<'a
 fn requested_tables(query: &Query) -> ApiResult<Vec<OverviewTable>> {
     let mut tables = Vec::new();
     for name in query.text("tables").split_terminator(',') {
-        let mut all = OverviewTable::ALL.into_iter();
+        let mut all = OverviewTable::ALL.iter().copied();
         let Some(table) = all.find(|table| table.as_str() == name) else {
-            let names = OverviewTable::ALL.map(OverviewTable::as_str).join(", ");
+            let names: Vec<_> = OverviewTable::ALL.iter().map(|own| own.as_str()).collect();
+            let names = names.join(", ");
             let message = format!("invalid tables: expected a comma-separated list of {names}");
             return Err(ApiError::bad_request(message).with_field("tables"));
         };

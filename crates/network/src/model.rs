@@ -8,6 +8,7 @@ use std::{
 };
 
 use serde::{Deserialize, Serialize};
+pub use shoal_types::spec::Protocol;
 use shoal_types::{
     TunnelKey,
     spec::{InterfaceSysctl, Ipv4Net, Lan},
@@ -309,27 +310,6 @@ pub struct Published {
     pub host_ip: Option<IpAddr>,
     pub port: u16,
     pub to: PublishedTarget,
-}
-
-/// Transport protocol, by its IP protocol number.
-#[derive(
-    Debug,
-    Clone,
-    Copy,
-    PartialEq,
-    Eq,
-    PartialOrd,
-    Ord,
-    Hash,
-    serde::Serialize,
-    serde::Deserialize,
-    derive_more::Display,
-)]
-#[display(rename_all = "lowercase")]
-pub enum Protocol {
-    Tcp = 6,
-    Udp = 17,
-    Sctp = 132,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

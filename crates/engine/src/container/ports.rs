@@ -105,7 +105,7 @@ pub(crate) fn hold(wanted: &PortBinding) -> Result<(PortBinding, Option<OwnedFd>
             _ => Ok((wanted.clone(), None)),
         };
     }
-    let hold = |port| hold_port_at(wanted.host_ip, (protocol(wanted.protocol), port));
+    let hold = |port| hold_port_at(wanted.host_ip, (wanted.protocol, port));
     let others = wanted.published.saturating_add(1)..=wanted.last;
     let mut bound = hold(wanted.published);
     for other in others {
@@ -129,15 +129,7 @@ pub(crate) fn hold(wanted: &PortBinding) -> Result<(PortBinding, Option<OwnedFd>
 
 /// Converts a binding to the datapath's type.
 pub fn host_port(binding: &PortBinding) -> HostPort {
-    (protocol(binding.protocol), binding.published)
-}
-
-pub fn protocol(protocol: Protocol) -> datapath::Protocol {
-    match protocol {
-        Protocol::Tcp => datapath::Protocol::Tcp,
-        Protocol::Udp => datapath::Protocol::Udp,
-        Protocol::Sctp => datapath::Protocol::Sctp,
-    }
+    (binding.protocol, binding.published)
 }
 
 #[cfg(test)]

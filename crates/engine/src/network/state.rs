@@ -5,7 +5,6 @@ use std::{collections::BTreeMap, net::Ipv4Addr};
 use shoal_network::{Addresses6, Driver, NetworkState, Published, PublishedTarget, Subnet6};
 
 use super::model::{BRIDGE, LocalNetwork, Member};
-use crate::container::ports;
 
 /// The containers of all networks, by network id and address.
 pub(super) type Members = BTreeMap<(String, Ipv4Addr), Member>;
@@ -22,7 +21,7 @@ pub(super) fn members_of<'a>(
 pub(super) fn published(network: &str, members: &Members) -> Vec<Published> {
     let ports = members_of(members, network).flat_map(|(addr, member)| {
         member.ports.iter().map(move |port| Published {
-            protocol: ports::protocol(port.protocol),
+            protocol: port.protocol,
             host_ip: port.host_ip,
             port: port.published,
             to: PublishedTarget::Container {

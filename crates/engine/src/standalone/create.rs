@@ -327,11 +327,7 @@ fn ports(new: &NewContainer, image: &Image) -> Vec<PortBinding> {
 pub fn exposed(text: &str) -> Option<(u16, Protocol)> {
     let (number, protocol) = text.split_once('/').unwrap_or((text, "tcp"));
     let protocol = if protocol.is_empty() { "tcp" } else { protocol };
-    let all = [Protocol::Tcp, Protocol::Udp, Protocol::Sctp];
-    let protocol = all
-        .into_iter()
-        .find(|known| known.as_str().eq_ignore_ascii_case(protocol))?;
-    Some((number.parse().ok()?, protocol))
+    Some((number.parse().ok()?, protocol.to_lowercase().parse().ok()?))
 }
 
 #[cfg(test)]

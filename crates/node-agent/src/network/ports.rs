@@ -6,9 +6,8 @@ use std::{
     sync::Arc,
 };
 
-use shoal_engine::{
-    container::ports::protocol,
-    datapath::{HostBinding, HostPort, NetworkState, PortUser, Published, PublishedTarget},
+use shoal_engine::datapath::{
+    HostBinding, HostPort, NetworkState, PortUser, Published, PublishedTarget,
 };
 use shoal_types::{
     TaskId,
@@ -33,7 +32,7 @@ pub(super) fn ingress_ports(
             .iter()
             .filter(|a| (a.protocol, a.published) == (port.protocol, port.published));
         host_ips(own.map(|a| a.addr).collect()).map(move |host_ip| Published {
-            protocol: protocol(port.protocol),
+            protocol: port.protocol,
             host_ip,
             port: port.published,
             to: PublishedTarget::Vip {
@@ -88,7 +87,7 @@ pub(crate) fn unpublished(
         .filter(|service| service.id == task.service)
         .flat_map(|service| &service.published);
     let why = |port: &PublishedPort| {
-        let port = (protocol(port.protocol), port.published);
+        let port = (port.protocol, port.published);
         taken.get(&port).map(|user| not_published(port, user))
     };
     ports.filter_map(why).collect::<Vec<_>>().join("; ")
@@ -122,7 +121,7 @@ pub(super) fn host_ports(
             let options = &task.spec.extensions.options;
             let addresses = options.addresses_of_allocated(port, &task.endpoint.ports);
             host_ips(addresses.unwrap_or_default()).map(move |host_ip| Published {
-                protocol: protocol(port.protocol),
+                protocol: port.protocol,
                 host_ip,
                 port: port.published,
                 to: PublishedTarget::Container {

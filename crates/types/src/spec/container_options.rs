@@ -243,12 +243,11 @@ fn port_address(text: &str) -> Option<PortAddress> {
     let (ports, protocol) = text.split_once('/')?;
     let (host, target) = ports.rsplit_once(':')?;
     let host: SocketAddr = host.parse().ok()?;
-    let mut protocols = [Protocol::Tcp, Protocol::Udp, Protocol::Sctp].into_iter();
     Some(PortAddress {
         addr: host.ip().to_canonical(),
         published: host.port(),
         target: target.parse().ok()?,
-        protocol: protocols.find(|known| known.as_str() == protocol)?,
+        protocol: protocol.parse().ok()?,
     })
 }
 

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use serde::{Deserialize, Serialize};
-use strum::{Display, IntoStaticStr};
+use strum::{Display, EnumString, IntoStaticStr};
 
 use super::{ContainerSpec, FileReference, LogDriver};
 use crate::{
@@ -364,6 +364,7 @@ pub struct PortConfig {
     pub mode: PublishMode,
 }
 
+/// A transport protocol. The discriminants are the numbers in an IP header.
 #[derive(
     Debug,
     Clone,
@@ -377,12 +378,13 @@ pub struct PortConfig {
     Deserialize,
     IntoStaticStr,
     Display,
+    EnumString,
 )]
 #[strum(serialize_all = "kebab-case")]
 pub enum Protocol {
-    Tcp,
-    Udp,
-    Sctp,
+    Tcp = 6,
+    Udp = 17,
+    Sctp = 132,
 }
 
 impl Protocol {

@@ -142,10 +142,6 @@ impl Translator<'_> {
 /// Returns the published port, the target and the protocol. Invalid ones are refused later.
 fn identity(port: &Port) -> (u16, u16, Protocol) {
     let number = |number| u16::try_from(number).unwrap_or(0);
-    let protocol = match port.protocol.as_str() {
-        "udp" => Protocol::Udp,
-        "sctp" => Protocol::Sctp,
-        _ => Protocol::Tcp,
-    };
+    let protocol = port.protocol.parse().unwrap_or(Protocol::Tcp);
     (number(port.published), number(port.target), protocol)
 }

@@ -187,12 +187,7 @@ type Ports = ApiResult<Vec<(RangeInclusive<u16>, Protocol)>>;
 fn port_range(text: &str) -> ApiResult<(RangeInclusive<u16>, Protocol)> {
     let invalid = || ApiError::bad_request(format!("invalid port in a filter: {text:?}"));
     let (numbers, protocol) = text.split_once('/').unwrap_or((text, "tcp"));
-    let protocol = match protocol.to_ascii_lowercase().as_str() {
-        "tcp" => Protocol::Tcp,
-        "udp" => Protocol::Udp,
-        "sctp" => Protocol::Sctp,
-        _ => return Err(invalid()),
-    };
+    let protocol = protocol.to_lowercase().parse().map_err(|_| invalid())?;
     let (first, last) = numbers.split_once('-').unwrap_or((numbers, numbers));
     let number = |text: &str| text.parse::<u16>().map_err(|_| invalid());
     Ok((number(first)?..=number(last)?, protocol))

@@ -7,7 +7,10 @@ use std::{
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
-use super::{network::Ipv4Net, stored_net::StoredNet};
+use super::{
+    network::{Ipv4Net, ParseNetError, parse_net},
+    stored_net::StoredNet,
+};
 
 /// An IPv6 network: an address whose host bits are zero, and a prefix length of 0–128.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, derive_more::Display)]
@@ -60,40 +63,13 @@ impl Ipv6Net {
     }
 }
 
-/// The text is not a network in CIDR form.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{text:?} is not an IPv6 network: {reason}")]
-pub struct ParseIpv6NetError {
-    text: String,
-    reason: String,
-}
-
 impl FromStr for Ipv6Net {
-    type Err = ParseIpv6NetError;
+    type Err = ParseNetError;
 
-    fn from_str(text: &str) -> Result<Self, ParseIpv6NetError> {
-        let error = |reason: &str| ParseIpv6NetError {
-            text: text.to_owned(),
-            reason: reason.to_owned(),
-        };
-        let (addr, prefix) = text
-            .split_once('/')
-            .ok_or_else(|| error("expected ADDRESS/PREFIX"))?;
-        let addr: Ipv6Addr = addr
-            .parse()
-            .map_err(|_| error("the address is not valid"))?;
-        let prefix: u8 = prefix
-            .parse()
-            .map_err(|_| error("the prefix length is not a number"))?;
-        let net = Self::containing(addr, prefix)
-            .ok_or_else(|| error("the prefix length must be at most 128"))?;
-        if net.addr() == addr {
-            Ok(net)
-        } else {
-            Err(error(&format!(
-                "the address has host bits set; it should be {net}"
-            )))
-        }
+    fn from_str(text: &str) -> Result<Self, ParseNetError> {
+        parse_net(text, 6, |addr, bits| {
+            Self::containing(addr, bits).map(|net| (net, net.addr()))
+        })
     }
 }
 

@@ -31,7 +31,7 @@ pub use container_options::{
     ContainerOptionError, ContainerOptions, Device, NetworkMode, PortAddress,
 };
 pub use interface_sysctl::{InterfaceSysctl, InterfaceSysctlError};
-pub use ipv6_net::{Ipv6Net, ParseIpv6NetError};
+pub use ipv6_net::Ipv6Net;
 pub use lan::{IpvlanLayer, Lan, LanDriver, LanMode, LanOptionError, SwarmLan, Switching};
 pub use log::{
     Address as LogAddress, Destination as LogDestination, Host as LogHost, LogDriver,

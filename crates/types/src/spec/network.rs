@@ -3,6 +3,7 @@
 use std::{collections::BTreeMap, net::Ipv4Addr, str::FromStr};
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
+use std::fmt::Display;
 
 use super::stored_net::StoredNet;
 use crate::{extension::NetworkSpecExtensions, format};
@@ -132,35 +133,46 @@ impl Ipv4Net {
 
 /// The text is not a network in CIDR form.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{text:?} is not an IPv4 network: {reason}")]
+#[error("{text:?} is not an IPv{version} network: {reason}")]
 pub struct ParseNetError {
     text: String,
-    reason: &'static str,
+    version: u8,
+    reason: String,
+}
+
+/// Parses `ADDRESS/PREFIX`. `containing` returns the network around an address, and its first address.
+pub(super) fn parse_net<A: FromStr + PartialEq + Copy, N: Display>(
+    text: &str,
+    version: u8,
+    containing: impl Fn(A, u8) -> Option<(N, A)>,
+) -> Result<N, ParseNetError> {
+    let error = |reason: &str| ParseNetError {
+        text: text.to_owned(),
+        version,
+        reason: reason.to_owned(),
+    };
+    let (addr, prefix) = text
+        .split_once('/')
+        .ok_or_else(|| error("expected ADDRESS/PREFIX"))?;
+    let addr = addr
+        .parse()
+        .map_err(|_| error("the address is not valid"))?;
+    let net = prefix.parse().ok().and_then(|bits| containing(addr, bits));
+    match net.ok_or_else(|| error("the prefix is not a number of bits that the address has"))? {
+        (net, first) if first == addr => Ok(net),
+        (net, _) => Err(error(&format!(
+            "the address has host bits set; it should be {net}"
+        ))),
+    }
 }
 
 impl FromStr for Ipv4Net {
     type Err = ParseNetError;
 
     fn from_str(text: &str) -> Result<Self, ParseNetError> {
-        let error = |reason| ParseNetError {
-            text: text.to_owned(),
-            reason,
-        };
-        let (addr, prefix) = text
-            .split_once('/')
-            .ok_or_else(|| error("expected ADDRESS/PREFIX"))?;
-        let addr: Ipv4Addr = addr
-            .parse()
-            .map_err(|_| error("the address is not valid"))?;
-        let prefix: u8 = prefix
-            .parse()
-            .map_err(|_| error("the prefix is not a number"))?;
-        let net = Self::containing(addr, prefix).ok_or_else(|| error("the prefix is over 32"))?;
-        if net.addr() == addr {
-            Ok(net)
-        } else {
-            Err(error("the address has host bits set"))
-        }
+        parse_net(text, 4, |addr, bits| {
+            Self::containing(addr, bits).map(|net| (net, net.addr()))
+        })
     }
 }
 
@@ -209,7 +221,7 @@ mod tests {
         }
         assert_eq!(
             "10.0.0.1/24".parse::<Ipv4Net>().unwrap_err().to_string(),
-            "\"10.0.0.1/24\" is not an IPv4 network: the address has host bits set"
+            "\"10.0.0.1/24\" is not an IPv4 network: the address has host bits set; it should be 10.0.0.0/24"
         );
     }
 }

@@ -2,15 +2,16 @@
 //!
 //! A frame is the length of the message, the length of the body (both 32 bits, big-endian), the message in JSON, and the body.
 
-use std::io::{self, IoSlice, IoSliceMut};
+use std::io;
 use std::marker::PhantomData;
-use std::os::fd::{AsRawFd, BorrowedFd, FromRawFd, OwnedFd, RawFd};
+use std::os::fd::{BorrowedFd, OwnedFd};
 use std::os::unix::net;
 
-use nix::sys::socket::{ControlMessage, ControlMessageOwned, MsgFlags, recvmsg, sendmsg};
 use serde::{Serialize, de::DeserializeOwned};
 use tokio::io::{AsyncWriteExt, Interest};
 use tokio::net::UnixStream;
+
+use crate::descriptors::{RecvFlags, SendFlags, receive_with_fds, send_with_fds};
 
 const HEADER: usize = 8;
 /// The largest message. It also bounds the memory that a compromised worker can make the daemon allocate.
@@ -18,9 +19,6 @@ const MAX_MESSAGE: usize = 4 << 20;
 /// The largest table.
 const MAX_BODY: usize = 256 << 20;
 const MAX_FDS: usize = 8;
-/// The most descriptors that Linux passes at once (`SCM_MAX_FD`). With less room, some would be received and never closed.
-const KERNEL_MAX_FDS: usize = 253;
-
 pub struct Frame<M> {
     pub message: M,
     pub body: Vec<u8>,
@@ -84,8 +82,7 @@ impl<M: Serialize + DeserializeOwned> Channel<M> {
         head.extend(json);
         let mut sent = 0;
         if !fds.is_empty() {
-            let socket = self.stream.as_raw_fd();
-            let send = || send_with_fds(socket, &head, fds);
+            let send = || send_with_fds(&self.stream, &head, fds, SendFlags::empty());
             sent = self.stream.async_io(Interest::WRITABLE, send).await?;
         }
         self.stream.write_all(&head[sent..]).await?;
@@ -134,9 +131,8 @@ impl<M: Serialize + DeserializeOwned> Channel<M> {
     async fn fill(&mut self, length: usize) -> io::Result<()> {
         self.buffer.resize(length.max(self.buffer.len()), 0);
         while self.filled < length {
-            let socket = self.stream.as_raw_fd();
             let (space, fds) = (&mut self.buffer[self.filled..length], &mut self.fds);
-            let read = || receive_with_fds(socket, space, fds);
+            let read = || receive_with_fds(&self.stream, space, fds, RecvFlags::empty());
             match self.stream.async_io(Interest::READABLE, read).await? {
                 0 => return Err(io::ErrorKind::UnexpectedEof.into()),
                 _ if self.fds.len() > MAX_FDS => return Err(too_large()),
@@ -152,40 +148,6 @@ pub fn stream(socket: OwnedFd) -> io::Result<UnixStream> {
     let socket = net::UnixStream::from(socket);
     socket.set_nonblocking(true)?;
     UnixStream::from_std(socket)
-}
-
-/// Sends bytes and descriptors in one system call. Returns the number of bytes that were sent.
-pub fn send_with_fds(socket: RawFd, bytes: &[u8], fds: &[BorrowedFd<'_>]) -> io::Result<usize> {
-    let fds: Vec<RawFd> = fds.iter().map(AsRawFd::as_raw_fd).collect();
-    let (bytes, rights) = ([IoSlice::new(bytes)], [ControlMessage::ScmRights(&fds)]);
-    Ok(sendmsg::<()>(
-        socket,
-        &bytes,
-        &rights,
-        MsgFlags::MSG_NOSIGNAL,
-        None,
-    )?)
-}
-
-/// Receives bytes in one system call, and appends the descriptors that came with them to `fds`.
-pub fn receive_with_fds(
-    socket: RawFd,
-    space: &mut [u8],
-    fds: &mut Vec<OwnedFd>,
-) -> io::Result<usize> {
-    let mut control = nix::cmsg_space!([RawFd; KERNEL_MAX_FDS]);
-    let mut slices = [IoSliceMut::new(space)];
-    let flags = MsgFlags::MSG_CMSG_CLOEXEC;
-    let received = recvmsg::<()>(socket, &mut slices, Some(&mut control), flags)?;
-    for message in received.cmsgs()? {
-        if let ControlMessageOwned::ScmRights(numbers) = message {
-            #[expect(unsafe_code, reason = "nix returns received descriptors as numbers")]
-            // SAFETY: the kernel has just created these descriptors, so they have no other owner.
-            let own = |number| unsafe { OwnedFd::from_raw_fd(number) };
-            fds.extend(numbers.into_iter().map(own));
-        }
-    }
-    Ok(received.bytes)
 }
 
 /// Returns the error for a message that the protocol does not allow at this point.

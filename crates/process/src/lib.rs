@@ -6,6 +6,7 @@
 
 mod channel;
 mod confine;
+mod descriptors;
 mod directory;
 mod scheduling;
 mod spawn;
@@ -13,8 +14,9 @@ mod tool;
 mod user_namespace;
 
 pub use self::{
-    channel::{Channel, Frame, receive_with_fds, send_with_fds, stream, unexpected},
+    channel::{Channel, Frame, stream, unexpected},
     confine::{Hooks, Resources, confine, confine_offline},
+    descriptors::{RecvFlags, SendFlags, receive_with_fds, send_with_fds},
     directory::{Directory, SocketWatch, empty_root},
     scheduling::set_time_slice,
     spawn::{

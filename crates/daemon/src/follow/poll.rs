@@ -7,10 +7,7 @@
 use std::{
     fs::File,
     io,
-    os::{
-        fd::{AsFd as _, AsRawFd as _},
-        unix::net,
-    },
+    os::{fd::AsFd as _, unix::net},
     path::Path,
     sync::{Arc, OnceLock},
     time::Duration,
@@ -19,6 +16,7 @@ use std::{
 use parking_lot::Mutex;
 use reqwest::Client;
 use shoal_manager::Revision;
+use shoal_process::SendFlags;
 use shoal_types::git::{GitCredentials, Refs, Transport};
 use tokio::{
     io::AsyncWriteExt as _,
@@ -203,7 +201,7 @@ async fn open_session(home: &Path, command: &str) -> io::Result<(UnixStream, Uni
     let (ours, theirs) = net::UnixStream::pair()?;
     let errors = File::options().write(true).open("/dev/null")?;
     for descriptor in [theirs.as_fd(), theirs.as_fd(), errors.as_fd()] {
-        shoal_process::send_with_fds(control.as_raw_fd(), &[0], &[descriptor])?;
+        shoal_process::send_with_fds(&control, &[0], &[descriptor], SendFlags::empty())?;
     }
     Ok((control, shoal_process::stream(ours.into())?))
 }

@@ -6,7 +6,7 @@
 use std::{
     io,
     os::{
-        fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd},
+        fd::{AsFd, BorrowedFd, OwnedFd},
         unix::net::UnixStream,
     },
 };
@@ -16,7 +16,7 @@ use nix::{
     sys::socket::{AddressFamily, SockFlag, SockType, socket},
 };
 use parking_lot::Mutex;
-use shoal_process::{receive_with_fds, send_with_fds};
+use shoal_process::{RecvFlags, SendFlags, receive_with_fds, send_with_fds};
 
 use crate::sys;
 
@@ -57,7 +57,7 @@ impl Opener {
     pub(super) fn open(&self, namespace: BorrowedFd<'_>, kind: Kind) -> io::Result<OwnedFd> {
         let stream = self.0.lock();
         let request = u8::from(kind.is_tcp) | (u8::from(kind.is_v6) << 1);
-        send_with_fds(stream.as_raw_fd(), &[request], &[namespace])?;
+        send_with_fds(stream.as_fd(), &[request], &[namespace], SendFlags::empty())?;
         let (_, socket) = receive(&stream)?;
         socket.ok_or_else(|| io::ErrorKind::AddrNotAvailable.into())
     }
@@ -79,7 +79,7 @@ pub(super) fn serve(stream: &UnixStream) -> io::Result<()> {
         // Staying would keep the container's namespace alive.
         setns(&home, CloneFlags::CLONE_NEWNET)?;
         let socket = socket.as_ref().map(AsFd::as_fd);
-        send_with_fds(stream.as_raw_fd(), &[0], socket.as_slice())?;
+        send_with_fds(stream.as_fd(), &[0], socket.as_slice(), SendFlags::empty())?;
     }
 }
 
@@ -87,7 +87,7 @@ pub(super) fn serve(stream: &UnixStream) -> io::Result<()> {
 fn receive(stream: &UnixStream) -> io::Result<(u8, Option<OwnedFd>)> {
     let (mut byte, mut fds) = ([0], Vec::new());
     loop {
-        match receive_with_fds(stream.as_raw_fd(), &mut byte, &mut fds) {
+        match receive_with_fds(stream.as_fd(), &mut byte, &mut fds, RecvFlags::empty()) {
             Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
             received => return received.map(|_| (byte[0], fds.pop())),
         }

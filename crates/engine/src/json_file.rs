@@ -8,7 +8,7 @@ use std::{
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use shoal_fs::Durability;
 
-/// The latest version of the record format. Each record is written in the oldest version that can represent it.
+/// The version of the record format. Earlier versions lack only fields that have defaults.
 const VERSION: u32 = 3;
 
 #[derive(Debug, thiserror::Error)]
@@ -46,12 +46,12 @@ pub(crate) fn read<T: DeserializeOwned>(path: &Path) -> Result<Option<T>, Record
 
 /// Replaces a file atomically, without flushing it.
 pub(crate) fn write<T: Serialize>(path: &Path, content: &T) -> Result<(), RecordError> {
-    write_as(1, path, content, Durability::Volatile)
+    write_as(path, content, Durability::Volatile)
 }
 
 /// Replaces a file atomically, and flushes both the file and its directory.
 pub(crate) fn write_durably<T: Serialize>(path: &Path, content: &T) -> Result<(), RecordError> {
-    write_as(1, path, content, Durability::Durable)
+    write_as(path, content, Durability::Durable)
 }
 
 /// Removes a file if it exists.
@@ -63,11 +63,11 @@ pub(crate) fn remove(path: &Path) -> Result<(), RecordError> {
 }
 
 pub(crate) fn write_as<T: Serialize>(
-    version: u32,
     path: &Path,
     content: &T,
     durability: Durability,
 ) -> Result<(), RecordError> {
+    let version = VERSION;
     let bytes = serde_json::to_vec(&Versioned { version, content });
     let bytes = bytes.expect("records are plain data with string keys");
     shoal_fs::replace(path, &bytes, durability).map_err(failed("write", path))

@@ -143,8 +143,7 @@ pub enum Change {
         id: NetworkId,
     },
 
-    // The forms of the changes of named objects that release 0.2.0 reads. Use `Change::create_named`, `update_named` and
-    // `remove_named`, which choose the form.
+    // Only the updates of labels are still proposed. The other four occur in the logs of earlier releases.
     CreateSecret(Box<Secret>),
     UpdateSecretLabels {
         id: SecretId,
@@ -286,14 +285,7 @@ impl Change {
 
     /// Returns the change that creates `object`.
     pub fn create_named(object: impl Into<AnyNamed>) -> Self {
-        let object = object.into();
-        if let AnyNamed::Secret(secret) = &object {
-            Self::CreateSecret(Box::new((**secret).clone()))
-        } else if let AnyNamed::Config(config) = &object {
-            Self::CreateConfig(Box::new((**config).clone()))
-        } else {
-            Self::CreateNamed(object)
-        }
+        Self::CreateNamed(object.into())
     }
 
     /// Returns the change that replaces the object with the same id, if it is still at `version`.
@@ -329,11 +321,7 @@ impl Change {
 
     /// Returns the change that removes a named object.
     pub fn remove_named(kind: Kind, id: ObjectId) -> Self {
-        match kind {
-            Kind::Secret => Self::RemoveSecret { id: id.into() },
-            Kind::Config => Self::RemoveConfig { id: id.into() },
-            _ => Self::RemoveNamed { kind, id },
-        }
+        Self::RemoveNamed { kind, id }
     }
 }
 

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use shoal_fs::Durability;
 use shoal_network::Ipv6Net;
 use shoal_types::{
     ContainerId,
@@ -18,10 +17,6 @@ use super::{
     pool6::Pool6,
 };
 use crate::{clock, json_file, spawn::blocking};
-
-/// The record format for drivers other than `bridge`. Older releases would take such a network for a bridge, and skip this
-/// format.
-const DRIVERS_FORMAT: u32 = 3;
 
 impl Networks {
     pub async fn create(&self, wanted: NewNetwork) -> Result<Arc<LocalNetwork>, NetworkError> {
@@ -67,11 +62,7 @@ impl Networks {
             network
         };
         let (path, content) = (self.path(&network.id), network.clone());
-        let stored = blocking(move || {
-            let is_bridge = content.driver == LocalDriver::Bridge;
-            let format = if is_bridge { 1 } else { DRIVERS_FORMAT };
-            json_file::write_as(format, &path, &*content, Durability::Durable)
-        });
+        let stored = blocking(move || json_file::write_durably(&path, &*content));
         if let Err(error) = stored.await {
             self.inner().own.remove(&network.id);
             return Err(error.into());

@@ -120,7 +120,7 @@ impl Records {
         } else {
             Durability::Durable
         };
-        write_as(version_of(desired), &path, desired, durability)?;
+        write_as(&path, desired, durability)?;
         // Ignore a failure to remove the stop marker. A leftover marker either agrees with the record, or belongs to an earlier
         // start and is ignored.
         let _ = fs::remove_file(path.with_extension(STOPPED));
@@ -234,26 +234,6 @@ fn marked_stopped(record: &Path, stored: &Goal) -> Option<Goal> {
 
 fn run_path(root: &Path, id: &ContainerId) -> PathBuf {
     root.join("runs").join(format!("{id}.json"))
-}
-
-/// Returns the format version for a record. Records with settings that release 0.2.0 would silently ignore get version 2, which
-/// that release refuses to load.
-fn version_of(desired: &Desired) -> u32 {
-    let host = &desired.blueprint.host;
-    let mut networks = desired.networks.iter();
-    let has_pending_lookup = networks.any(|network| network.lookup != Lookup::Done);
-    let no_options = shoal_network::EndpointOptions::default();
-    if desired.networks.iter().any(|m| m.options != no_options) {
-        3
-    } else if has_pending_lookup
-        || host.layer_quota.is_some()
-        || host.read_only_cgroups
-        || !host.writable_submounts.is_empty()
-    {
-        2
-    } else {
-        1
-    }
 }
 
 /// Returns the boot id, which changes with each boot (random(4)).

@@ -150,7 +150,10 @@ mod tests {
         let desired = Desired::Shutdown;
         apply(&mut state, vec![Change::SetTaskDesired { id, desired }]).unwrap();
         let changes = removals(&state);
-        assert_eq!(changes, [Change::RemoveConfig { id: config(1).id }]);
+        assert_eq!(
+            changes,
+            [Change::remove_named(Kind::Config, config(1).id.erase())]
+        );
         apply(&mut state, changes).unwrap();
         let current = state.get_by_name::<kind::Config>("c").unwrap();
         assert_eq!(current.id, config(2).id);

@@ -739,16 +739,16 @@ fn the_generic_changes_of_named_objects_have_the_same_effect_as_the_released_one
     let (kind, id) = (object.kind(), object.id());
     let steps = [
         (
+            Change::CreateSecret(Box::new(secret(1, 1))),
             Change::create_named(secret(1, 1)),
-            Change::CreateNamed(secret(1, 1).into()),
         ),
         (
             Change::update_named(version, object.clone()),
             Change::UpdateNamed { version, object },
         ),
         (
+            Change::RemoveSecret { id: id.into() },
             Change::remove_named(kind, id),
-            Change::RemoveNamed { kind, id },
         ),
     ];
     let (mut first, mut second) = (State::default(), State::default());

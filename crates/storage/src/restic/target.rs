@@ -1,7 +1,6 @@
 //! Translates a target into restic's settings, and prepares a new target.
 
 use std::{
-    fmt::Write as _,
     fs::{self, File},
     io,
     path::{Path, PathBuf},
@@ -9,6 +8,7 @@ use std::{
     time::Duration,
 };
 
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use sha2::{Digest as _, Sha256};
 use shoal_types::wire::backup::{Failure, FailureKind, Location, Repository, Target};
 use tokio::{process::Command, task::spawn_blocking, time::timeout};
@@ -105,14 +105,7 @@ pub(super) fn sandbox(repository: &Repository, writes: bool) -> Result<Sandbox, 
 
 /// Percent-encodes all bytes except letters and digits.
 fn escape(text: &str) -> String {
-    text.bytes().fold(String::new(), |mut escaped, byte| {
-        if byte.is_ascii_alphanumeric() {
-            escaped.push(char::from(byte));
-        } else {
-            let _ = write!(escaped, "%{byte:02X}");
-        }
-        escaped
-    })
+    utf8_percent_encode(text, NON_ALPHANUMERIC).to_string()
 }
 
 fn marker(directory: &str, target: &Target) -> PathBuf {

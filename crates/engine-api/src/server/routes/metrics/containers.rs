@@ -88,23 +88,28 @@ fn unix(time: Timestamp) -> f64 {
     number(time.since(Timestamp::EPOCH).as_secs())
 }
 
-/// A metric with one value per container.
-struct Series {
+/// A metric, and the function that reads its value.
+struct Series<F> {
     name: &'static str,
     kind: Kind,
     help: &'static str,
-    of_container: fn(&Container) -> Option<f64>,
+    value: F,
 }
+
+type PerContainer = fn(&Container) -> Option<f64>;
+type PerInterface = fn(&Traffic) -> u64;
+/// Returns the counters of all block devices, and the operation to select from them.
+type PerDevice = fn(&Statistics) -> (&[BlockStatistic], &'static str);
 
 macro_rules! series {
     ($($kind:ident $name:literal $help:literal => $value:expr;)*) => {
-        &[$(Series { name: $name, kind: $kind, help: $help, of_container: $value }),*]
+        &[$(Series { name: $name, kind: $kind, help: $help, value: $value }),*]
     };
 }
 
 const CPU_USAGE: &str = "container_cpu_usage_seconds_total";
 
-const SERIES: &[Series] = series! {
+const SERIES: &[Series<PerContainer>] = series! {
     Counter "container_cpu_usage_seconds_total" "CPU time."
         => |c| Some(seconds(c.own().cpu.total));
     Counter "container_cpu_user_seconds_total" "CPU time in user mode."
@@ -145,69 +150,22 @@ const SERIES: &[Series] = series! {
         => |_| Some(unix(clock::now()));
 };
 
-/// The metrics with one value per network interface.
-const NETWORK: [(&str, &str, PerInterface); 6] = [
-    (
-        "container_network_receive_bytes_total",
-        "Bytes received.",
-        |t| t.received.bytes,
-    ),
-    (
-        "container_network_receive_packets_total",
-        "Packets received.",
-        |t| t.received.packets,
-    ),
-    (
-        "container_network_receive_errors_total",
-        "Errors while receiving.",
-        |t| t.received.errors,
-    ),
-    (
-        "container_network_transmit_bytes_total",
-        "Bytes sent.",
-        |t| t.sent.bytes,
-    ),
-    (
-        "container_network_transmit_packets_total",
-        "Packets sent.",
-        |t| t.sent.packets,
-    ),
-    (
-        "container_network_transmit_errors_total",
-        "Errors while sending.",
-        |t| t.sent.errors,
-    ),
-];
-type PerInterface = fn(&Traffic) -> u64;
+const NETWORK: &[Series<PerInterface>] = series! {
+    Counter "container_network_receive_bytes_total" "Bytes received." => |t| t.received.bytes;
+    Counter "container_network_receive_packets_total" "Packets received." => |t| t.received.packets;
+    Counter "container_network_receive_errors_total" "Errors while receiving."
+        => |t| t.received.errors;
+    Counter "container_network_transmit_bytes_total" "Bytes sent." => |t| t.sent.bytes;
+    Counter "container_network_transmit_packets_total" "Packets sent." => |t| t.sent.packets;
+    Counter "container_network_transmit_errors_total" "Errors while sending." => |t| t.sent.errors;
+};
 
-/// The metrics with one value per block device, and the operation that each counts.
-const DISK: [(&str, &str, &str, PerDevice); 4] = [
-    (
-        "container_fs_reads_bytes_total",
-        "Bytes read.",
-        "read",
-        |s| &s.block_bytes,
-    ),
-    (
-        "container_fs_writes_bytes_total",
-        "Bytes written.",
-        "write",
-        |s| &s.block_bytes,
-    ),
-    (
-        "container_fs_reads_total",
-        "Read operations.",
-        "read",
-        |s| &s.block_operations,
-    ),
-    (
-        "container_fs_writes_total",
-        "Write operations.",
-        "write",
-        |s| &s.block_operations,
-    ),
-];
-type PerDevice = fn(&Statistics) -> &[BlockStatistic];
+const DISK: &[Series<PerDevice>] = series! {
+    Counter "container_fs_reads_bytes_total" "Bytes read." => |s| (&s.block_bytes, "read");
+    Counter "container_fs_writes_bytes_total" "Bytes written." => |s| (&s.block_bytes, "write");
+    Counter "container_fs_reads_total" "Read operations." => |s| (&s.block_operations, "read");
+    Counter "container_fs_writes_total" "Write operations." => |s| (&s.block_operations, "write");
+};
 
 pub(super) async fn write(backend: &Backend, out: &mut Exposition) -> ApiResult<()> {
     let (cpus, named) = {
@@ -245,7 +203,7 @@ pub(super) async fn write(backend: &Backend, out: &mut Exposition) -> ApiResult<
             family.sample(&labels, value);
         }
         for container in &containers {
-            if let Some(value) = (series.of_container)(container) {
+            if let Some(value) = (series.value)(container) {
                 family.sample(&container.labels(cpu), value);
             }
         }
@@ -270,21 +228,21 @@ fn of_machine(name: &str, machine: &Machine) -> Option<f64> {
 }
 
 fn write_devices(containers: &[Container], out: &mut Exposition) {
-    for (name, help, value) in NETWORK {
-        let mut family = out.family(name, Counter, help);
+    for series in NETWORK {
+        let mut family = out.family(series.name, series.kind, series.help);
         for container in containers {
             for (interface, traffic) in &container.reading.interfaces {
                 let labels = container.labels(Some(("interface", interface.as_str())));
-                family.sample(&labels, value(traffic));
+                family.sample(&labels, (series.value)(traffic));
             }
         }
     }
     let mut devices = BTreeMap::new();
-    for (name, help, operation, counters) in DISK {
-        let mut family = out.family(name, Counter, help);
+    for series in DISK {
+        let mut family = out.family(series.name, series.kind, series.help);
         for container in containers {
-            let counters = counters(container.own()).iter();
-            for counter in counters.filter(|counter| counter.operation == operation) {
+            let (counters, operation) = (series.value)(container.own());
+            for counter in counters.iter().filter(|own| own.operation == operation) {
                 let (major, minor) = (counter.major, counter.minor);
                 let device = devices.entry((major, minor));
                 let device = device.or_insert_with(|| device_name(major, minor));

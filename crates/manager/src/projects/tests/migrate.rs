@@ -2,7 +2,7 @@
 
 use serde_json::json;
 use shoal_raft_store::{
-    Change, Command, State,
+    Change, Command, Rejection, State,
     migrate::{self as shapes, RENAME_LABEL, STOPPED_LABEL},
 };
 use shoal_types::{
@@ -242,8 +242,5 @@ fn only_an_older_manager_delays_the_conversion_and_none_is_added_afterwards() {
 
     world.held("shop_db", &Hold::Stopped);
     let refused = world.state.apply(Version(99), &promotion).unwrap_err();
-    assert!(
-        refused.to_string().contains("upgrade that node"),
-        "{refused}"
-    );
+    assert!(matches!(refused, Rejection::NodeTooOld { .. }), "{refused}");
 }

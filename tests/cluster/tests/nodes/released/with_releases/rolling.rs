@@ -93,6 +93,7 @@ fn kill_during_conversion(cluster: &mut Cluster, last: usize) {
     let pid = cluster.host(leader).daemon_pid();
     let log = cluster.host(leader).log_path();
 
+    // `wait_for` pauses for up to 250 ms, in which a fast disk finishes the whole conversion.
     let killer = std::thread::spawn(move || {
         for _ in 0..12_000 {
             if fs::read_to_string(&log).unwrap().contains(CONVERTED) {

@@ -89,8 +89,20 @@ pub(crate) async fn run(session: &Session, args: &DeployArgs) -> Result {
         async { Ok(cx.services(&Default::default(), false).await?) }
     )?;
     outside.add_data(&mut existing);
+    // This command starts only the services in its files, so the others would stay stopped.
+    let desired = &deployment.desired;
+    let mut stopped = existing.services.iter().filter(|own| own.is_held());
+    let is_partial = stopped.any(|own| {
+        let name = &own.spec.name;
+        desired.is_obsolete(name) && !desired.removes(name, args.prune)
+    });
+    let action = if is_partial {
+        Action::Restart
+    } else {
+        Action::Deploy
+    };
     held_activity(&name, &all_services)
-        .check(&name, Action::Deploy)
+        .check(&name, action)
         .map_err(CliError::Message)?;
     cx.notes(migrated::keep_in_stack(&mut deployment.desired, &existing));
     let mut specs = existing.services.iter().map(|service| &service.spec);

@@ -23,6 +23,9 @@ use crate::{
 impl Control {
     pub async fn create_service(&self, spec: ServiceSpec) -> Result<ServiceId, ControlError> {
         let state = self.basis().await?;
+        if self.lease.is_none() {
+            holds::admit(&state, &spec)?;
+        }
         let id = ServiceId::from_random(rng().random());
         self.propose(create_service(&state, id, spec)?).await?;
         Ok(id)

@@ -202,6 +202,18 @@ pub(crate) fn after_update(
     Ok(Some(Change::SetServiceHeld { id, held }))
 }
 
+/// Refuses a new service in a project that another name or host has taken over, or is taking over.
+/// Docker's `stack deploy` would otherwise start it there, on data that is no longer current.
+pub(crate) fn admit(state: &State, spec: &ServiceSpec) -> Result<(), ControlError> {
+    let Some(stack) = stack_of(&spec.labels).filter(|_| !spec.is_one_off()) else {
+        return Ok(());
+    };
+    let activity = activity::of_hold(state, stack);
+    activity
+        .check(stack, Action::Deploy)
+        .map_err(ControlError::precondition)
+}
+
 /// Returns the error for a request that needs the tasks of a held service in `stack`.
 pub(crate) fn refusal(state: &State, stack: &str) -> ControlError {
     let refused = activity::of_hold(state, stack).check(stack, Action::Restart);

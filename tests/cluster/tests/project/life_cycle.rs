@@ -114,6 +114,27 @@ fn a_held_service_that_is_scaled_to_zero_starts_with_its_project() {
 }
 
 #[test]
+fn stack_deploy_starts_no_part_of_a_stopped_or_renamed_project() {
+    let host = &Host::local();
+    deploy(host);
+    let file = host.path("other.yaml");
+    fs::write(&file, "services: {web: {image: shoal/hello}}").unwrap();
+    let command = format!("stack deploy -c {file} shop");
+
+    run(host, "project stop");
+    refused(&try_shoal(host, &command), "shoal project -p shop start");
+    assert_eq!(activity(host), "stopped");
+
+    run(host, "project start");
+    run(host, "project rename --yes store");
+    for result in [try_shoal(host, &command), try_docker(host, &command)] {
+        refused(&result, "is now called store");
+    }
+    let names = shoal(host, "service ls --format {{.Name}}");
+    assert_eq!(names, "shop_db\nstore_db\n");
+}
+
+#[test]
 fn a_second_database_server_is_a_problem_until_the_suggested_command_runs() {
     let host = &Host::local();
     deploy(host);

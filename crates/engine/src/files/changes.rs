@@ -3,13 +3,14 @@
 use std::{collections::BTreeMap, os::fd::OwnedFd};
 
 use rustix::{
-    fs::{self, FileType, Mode, OFlags, Stat},
+    fs::{self, FileType, Stat},
     io::Errno,
 };
 
 use super::{
     pack::{is_opaque, is_whiteout},
-    root::{RealPath, Root, components, join, kind, names},
+    root::{RealPath, Root, components, join, kind, names, open_below},
+    tree::look_up,
 };
 
 /// The discriminants are Docker's.
@@ -59,22 +60,22 @@ pub(super) fn changes(upper: &Root, lower: &[OwnedFd]) -> Result<Vec<Change>, Er
                 entry => entry?,
             };
             let stat = fs::fstat(&entry)?;
-            let before = look_below(lower, &below, &path)?;
+            let before = look_up(lower, &below, &path)?;
             if is_whiteout(&entry, &stat) {
-                if before.stat.is_some() {
+                if before.is_some() {
                     note(&mut found, &directory, &name, ChangeKind::Deleted);
                 }
                 continue;
             }
             let is_directory = kind(&stat) == FileType::Directory;
-            match &before.stat {
+            match &before {
                 None => note(&mut found, &directory, &name, ChangeKind::Added),
                 // The directory was copied up only because its contents changed, and those are listed separately.
-                Some(before) if is_directory && is_same(before, &stat) => {}
+                Some(before) if is_directory && is_same(&before.stat, &stat) => {}
                 Some(_) => note(&mut found, &directory, &name, ChangeKind::Changed),
             }
             if is_directory {
-                pending.push((path, before.directories));
+                pending.push((path, before.map(|before| before.parts).unwrap_or_default()));
             }
         }
     }
@@ -109,47 +110,6 @@ fn is_same(a: &Stat, b: &Stat) -> bool {
     of(a) == of(b) && a.st_mtime_nsec == b.st_mtime_nsec
 }
 
-/// The merged view of the lower layers at one path.
-#[derive(Default)]
-struct Before {
-    stat: Option<Stat>,
-    /// The layers that contribute to this directory.
-    directories: Vec<usize>,
-}
-
-/// `layers` must be those that contain the path's directory, so that no component is a symbolic link. Lower layers never change.
-fn look_below(lower: &[OwnedFd], layers: &[usize], path: &[u8]) -> Result<Before, Errno> {
-    let mut before = Before::default();
-    for &number in layers {
-        let entry = match open_in(&lower[number], path) {
-            Err(Errno::NOENT) => continue,
-            entry => entry?,
-        };
-        let stat = fs::fstat(&entry)?;
-        if is_whiteout(&entry, &stat) {
-            break;
-        }
-        let is_directory = kind(&stat) == FileType::Directory;
-        if before.stat.is_none() {
-            before.stat = Some(stat);
-        }
-        if !is_directory {
-            break;
-        }
-        before.directories.push(number);
-        if is_opaque(&entry) {
-            break;
-        }
-    }
-    Ok(before)
-}
-
-fn open_in(layer: &OwnedFd, path: &[u8]) -> Result<OwnedFd, Errno> {
-    let path = if path.is_empty() { b"." } else { path };
-    let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-    fs::openat(layer, path, flags, Mode::empty())
-}
-
 /// Returns the merged entries of a directory in the lower layers.
 fn names_below(
     lower: &[OwnedFd],
@@ -158,14 +118,13 @@ fn names_below(
 ) -> Result<Vec<Vec<u8>>, Errno> {
     let mut all = Vec::new();
     for &number in layers {
-        all.extend(names(&open_in(&lower[number], directory)?)?);
+        all.extend(names(&open_below(&lower[number], directory)?)?);
     }
     all.sort_unstable();
     all.dedup();
     let mut left = Vec::new();
     for name in all {
-        let before = look_below(lower, layers, &join(directory, &name))?;
-        if before.stat.is_some() {
+        if look_up(lower, layers, &join(directory, &name))?.is_some() {
             left.push(name);
         }
     }

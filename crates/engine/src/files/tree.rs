@@ -140,34 +140,7 @@ impl Tree {
             b"" => (0..self.layers.len()).collect(),
             _ => self.parts_of(&real[..above])?,
         };
-        let mut found: Option<Found> = None;
-        for &number in &*layers {
-            let entry = match open_below(&self.layers[number], real) {
-                Err(Errno::NOENT) => continue,
-                entry => entry?,
-            };
-            let stat = fs::fstat(&entry)?;
-            // A single layer may be any directory of the node, so it has no whiteouts.
-            let hides = self.layers.len() > 1;
-            if hides && is_whiteout(&entry, &stat) {
-                break;
-            }
-            let is_directory = kind(&stat) == FileType::Directory;
-            if !is_directory && found.is_some() {
-                break;
-            }
-            let is_last = !is_directory || hides && is_opaque(&entry);
-            let known = found.get_or_insert(Found {
-                file: entry,
-                stat,
-                parts: Vec::new(),
-            });
-            known.parts.extend(is_directory.then_some(number));
-            if is_last {
-                break;
-            }
-        }
-        Ok(found)
+        Ok(look_up(&self.layers, &layers, real)?)
     }
 
     fn parts_of(&self, directory: &[u8]) -> io::Result<Arc<[usize]>> {
@@ -304,6 +277,42 @@ impl Tree {
         let passwd = list(b"etc/passwd").unwrap_or_default();
         owner::listed(&passwd, &list(b"etc/group").unwrap_or_default(), user)
     }
+}
+
+/// Returns the merged view of the layers at one path. `numbers` must be the layers that contribute to its directory.
+pub(super) fn look_up(
+    layers: &[OwnedFd],
+    numbers: &[usize],
+    real: &[u8],
+) -> Result<Option<Found>, Errno> {
+    let mut found: Option<Found> = None;
+    for &number in numbers {
+        let entry = match open_below(&layers[number], real) {
+            Err(Errno::NOENT) => continue,
+            entry => entry?,
+        };
+        let stat = fs::fstat(&entry)?;
+        // A single layer may be any directory of the node, so it has no whiteouts.
+        let hides = layers.len() > 1;
+        if hides && is_whiteout(&entry, &stat) {
+            break;
+        }
+        let is_directory = kind(&stat) == FileType::Directory;
+        if !is_directory && found.is_some() {
+            break;
+        }
+        let is_last = !is_directory || hides && is_opaque(&entry);
+        let known = found.get_or_insert(Found {
+            file: entry,
+            stat,
+            parts: Vec::new(),
+        });
+        known.parts.extend(is_directory.then_some(number));
+        if is_last {
+            break;
+        }
+    }
+    Ok(found)
 }
 
 /// The content and extended attributes of a file.

@@ -15,11 +15,11 @@ use crate::files::{
 const ENTRIES_MAX: usize = 1024;
 
 /// A file or directory that a lookup found.
-pub(super) struct Found {
+pub(in crate::files) struct Found {
     pub(super) file: OwnedFd,
-    pub(super) stat: Stat,
+    pub(in crate::files) stat: Stat,
     /// The layers that contribute to it, if it is a directory.
-    pub(super) parts: Vec<usize>,
+    pub(in crate::files) parts: Vec<usize>,
 }
 
 /// Layers that add and replace files, but hide nothing else.

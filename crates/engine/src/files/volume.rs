@@ -3,6 +3,7 @@
 use std::{
     io::{self, Read, Write},
     path::Path,
+    slice,
     time::Duration,
 };
 
@@ -20,8 +21,6 @@ use super::{
     unpack::{Rules, unpack},
 };
 use crate::{
-    blueprint::MountPoint,
-    containers::Selection,
     engine::Engine,
     error::EngineError,
     owner::Command,
@@ -89,7 +88,7 @@ impl Engine {
 
         // Without a writer, the volume needs no copy. The watch begins first, so that it misses none.
         pin.new_writers = Some(self.volumes().watch_writers(name));
-        if self.writers(name).await?.is_empty() {
+        if self.writers(slice::from_ref(name)).await?.is_empty() {
             let files = volume.files();
             return Ok(packed(Watchdog::default(), move |out| {
                 pack_volume(&files, &[pin], out)
@@ -97,7 +96,7 @@ impl Engine {
         }
         pin.new_writers = None;
 
-        let copied = self.copy_volumes(std::slice::from_ref(name)).await;
+        let copied = self.copy_volumes(slice::from_ref(name)).await;
         let (copies, _) = copied.map_err(|error| match error {
             EngineError::Conflict(_) => error,
             error => EngineError::Failed(format!(
@@ -114,7 +113,7 @@ impl Engine {
 
     async fn export_paused(&self, volume: Volume) -> Result<Archive, EngineError> {
         let name = &volume.name;
-        let writers = self.writers(name).await?;
+        let writers = self.writers(slice::from_ref(name)).await?;
         let held = self.inner.records.held();
         if let Some(writer) = writers.iter().find(|writer| held.contains(&writer.id())) {
             return Err(already_held(name, writer));
@@ -169,18 +168,6 @@ impl Engine {
         })
     }
 
-    /// Returns the running and paused containers that mount a volume writable.
-    async fn writers(&self, name: &str) -> Result<Vec<Snapshot>, EngineError> {
-        let uses = self.volumes().mount_test(name);
-        let writes = |mount: &MountPoint| uses(mount) && !mount.read_only;
-        let mut containers = self.containers(Selection::Active).await?;
-        containers.retain(|container| {
-            matches!(container.status(), Status::Running | Status::Paused)
-                && container.desired.blueprint.mounts.iter().any(writes)
-        });
-        Ok(containers)
-    }
-
     /// Pauses the writers and sends the archive. The caller must resume the containers in `paused`, also after an error.
     async fn send_paused(
         &self,
@@ -204,7 +191,7 @@ impl Engine {
         while let Some(chunk) = archive.next().await {
             send(sender, last.replace(chunk.map_err(EngineError::failed)?)).await?;
         }
-        let after = self.writers(&volume.name).await?;
+        let after = self.writers(slice::from_ref(&volume.name)).await?;
         let same_ids = after
             .iter()
             .map(Snapshot::id)

@@ -88,6 +88,19 @@ impl Blueprint {
 }
 
 impl Engine {
+    /// Returns the running and paused containers that mount one of the volumes writable.
+    pub(crate) async fn writers(&self, names: &[String]) -> Result<Vec<Snapshot>, EngineError> {
+        let mut containers = self.containers(Selection::Active).await?;
+        let volumes = self.volumes();
+        let tests: Vec<_> = names.iter().map(|name| volumes.mount_test(name)).collect();
+        containers.retain(|container| {
+            let mut written = container.desired.blueprint.written_mounts();
+            matches!(container.status(), Status::Running | Status::Paused)
+                && written.any(|mount| tests.iter().any(|uses| uses(mount)))
+        });
+        Ok(containers)
+    }
+
     pub(super) async fn pause_writers(
         &self,
         names: Vec<String>,
@@ -271,19 +284,8 @@ impl Writers {
         )
     }
 
-    /// Returns the running and paused containers that mount one of the volumes writable.
     async fn list(&self) -> Result<BTreeSet<ContainerId>, EngineError> {
-        let mut containers = self.engine.containers(Selection::Active).await?;
-        let tests: Vec<_> = self
-            .names
-            .iter()
-            .map(|name| self.engine.volumes().mount_test(name))
-            .collect();
-        containers.retain(|container| {
-            let mut written = container.desired.blueprint.written_mounts();
-            matches!(container.status(), Status::Running | Status::Paused)
-                && written.any(|mount| tests.iter().any(|uses| uses(mount)))
-        });
+        let containers = self.engine.writers(&self.names).await?;
         Ok(containers.iter().map(Snapshot::id).collect())
     }
 }

@@ -6,6 +6,7 @@ use std::{collections::BTreeMap, net::IpAddr, path::PathBuf};
 
 use serde::{Deserialize, Serialize};
 use shoal_runtime::LimitSupport;
+pub use shoal_runtime::ThrottleKind;
 use shoal_types::{
     ContainerId,
     spec::{Bind, ContainerSpec, LogDriver, MountKind, Protocol, Resources, Tmpfs},
@@ -148,14 +149,6 @@ pub struct Throttle {
     pub device: PathBuf,
     pub kind: ThrottleKind,
     pub rate: u64,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum ThrottleKind {
-    ReadBytes,
-    WriteBytes,
-    ReadOperations,
-    WriteOperations,
 }
 
 /// The owner of one of the container's namespaces.

@@ -78,7 +78,6 @@ pub use self::{
             },
         },
         entry::{StreamRequest, Streams},
-        records::boot_id,
     },
     startup::{EngineConfig, OpenError},
     streams::PendingStreams,
@@ -88,5 +87,6 @@ pub use self::{
 // Other crates reach these through the engine.
 pub use {
     shoal_image::{self as image, on_disk},
-    shoal_network as datapath, shoal_runtime as runtime,
+    shoal_network as datapath,
+    shoal_runtime::{self as runtime, boot_id},
 };

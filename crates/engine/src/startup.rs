@@ -28,7 +28,7 @@ use crate::{
     standalone::{
         Desired, GoalState, Run,
         entry::Entry,
-        records::{Loaded, Records, boot_id},
+        records::{Loaded, Records},
         restart,
         worker::Worker,
     },
@@ -114,7 +114,7 @@ impl Engine {
         let networks = config.dir.join("networks");
         let networks = Networks::open(config.datapath, networks, config.networks)?;
         let Loaded { whole, damaged } = records.load()?;
-        let boot = boot_id();
+        let boot = shoal_runtime::boot_id();
         let running = whole
             .iter()
             .filter(|(desired, run)| desired.goal.boot == boot && run.end.is_none());

@@ -52,8 +52,9 @@ pub use log_view::LogView;
 pub use paths::{CONTINUES_LOG, rotated};
 pub use plan::{
     ContainerFile, CreateRequest, EtcFiles, Input, InvalidSpec, Layer, LogConfig, Rootfs,
-    StorageDriver, default_spec,
+    StorageDriver, ThrottleKind, default_spec,
 };
+pub use process_info::boot_id;
 pub use quota::{QuotaError, set_quota};
 pub use seccomp::{
     ProfileError, SeccompError, SeccompFilter, default_seccomp, docker_profile, section_of_default,

@@ -47,7 +47,8 @@ pub(crate) fn field<T: std::str::FromStr>(stat: &str, number: usize) -> Option<T
     fields.nth(number - 3)?.parse().ok()
 }
 
-pub(crate) fn boot_id() -> String {
+/// Returns the boot id, which changes with each boot (random(4)).
+pub fn boot_id() -> String {
     static ID: LazyLock<String> = LazyLock::new(|| {
         let text = fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default();
         text.trim().to_owned()

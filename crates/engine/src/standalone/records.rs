@@ -21,7 +21,7 @@ use shoal_fs::Durability;
 use shoal_types::{ContainerId, text::error_chain};
 use tracing::warn;
 
-use super::{Desired, Goal, GoalState, Lookup, Run};
+use super::{Desired, Goal, GoalState, Run};
 use crate::json_file::{RecordError, failed, read, remove, sync_parent, write, write_as};
 
 /// The prefix of the files that mark containers which the engine paused for a commit.
@@ -236,12 +236,6 @@ fn run_path(root: &Path, id: &ContainerId) -> PathBuf {
     root.join("runs").join(format!("{id}.json"))
 }
 
-/// Returns the boot id, which changes with each boot (random(4)).
-pub fn boot_id() -> String {
-    let id = fs::read_to_string("/proc/sys/kernel/random/boot_id");
-    id.unwrap_or_default().trim().to_owned()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -307,7 +301,7 @@ mod tests {
         // A pending removal survives the reboot.
         let gone = GoalState::Gone { volumes: true };
         let going = Desired {
-            goal: Goal::new(gone, 1, boot_id()),
+            goal: Goal::new(gone, 1, shoal_runtime::boot_id()),
             ..lasting.clone()
         };
         records.store(&going).unwrap();

@@ -15,11 +15,11 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use shoal_fs::Durability;
 use shoal_image::Digest;
+use shoal_runtime::boot_id;
 use shoal_types::{ServiceId, behavior::is_disposable};
 use tracing::warn;
 
 use super::Volumes;
-use crate::standalone::records::boot_id;
 
 const MAX_RECORDS: usize = 4096;
 /// A record with this many services drops those that have no task on the node.

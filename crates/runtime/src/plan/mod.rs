@@ -32,6 +32,6 @@ pub(crate) use prepare::check_id;
 pub(crate) use shape::{STAGED, Shape};
 pub(crate) use types::{
     Confinement, DeviceKind, DeviceNode, DeviceRule, ExecPlan, ExternalRuntime, Limits, MountKind,
-    MountPlan, Namespaces, Plan, ProcessPlan, Rlimit, SessionPlan, ThrottleKind,
+    MountPlan, Namespaces, Plan, ProcessPlan, Rlimit, SessionPlan,
 };
-pub use types::{EtcFiles, Input, Layer, LogConfig, Rootfs, StorageDriver};
+pub use types::{EtcFiles, Input, Layer, LogConfig, Rootfs, StorageDriver, ThrottleKind};

@@ -421,8 +421,9 @@ pub(crate) struct Throttle {
     pub(crate) kind: ThrottleKind,
 }
 
+/// What a limit on a block device counts, per second.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum ThrottleKind {
+pub enum ThrottleKind {
     ReadBytes,
     WriteBytes,
     ReadOperations,

@@ -6,6 +6,7 @@ use std::{collections::VecDeque, time::Duration};
 use shoal_image::{DockerFields, Healthcheck, Image};
 use shoal_runtime::{ExecError, ExecOutcome, ExecSpec, OperationError, Runtime, Started};
 use shoal_types::{ContainerId, Timestamp, spec::HealthCheck, text::error_chain};
+use strum::IntoStaticStr;
 use tokio::{
     sync::watch,
     time::{self, Instant},
@@ -103,7 +104,8 @@ impl Check {
     }
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, IntoStaticStr)]
+#[strum(serialize_all = "kebab-case")]
 pub enum HealthStatus {
     /// No probe has succeeded yet.
     Starting,
@@ -113,11 +115,7 @@ pub enum HealthStatus {
 
 impl HealthStatus {
     pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Starting => "starting",
-            Self::Healthy => "healthy",
-            Self::Unhealthy => "unhealthy",
-        }
+        self.into()
     }
 }
 

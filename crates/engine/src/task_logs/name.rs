@@ -7,9 +7,11 @@ use shoal_types::{
     object::{Task, TaskSlot},
     spec::{MAX_STACK_NAME, stack_of},
 };
+use strum::{Display, EnumString};
 
 /// How a task ended.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Display, EnumString)]
+#[strum(serialize_all = "kebab-case")]
 pub(super) enum Outcome {
     Stopped,
     Complete,
@@ -64,11 +66,7 @@ impl LogName {
 
     /// Returns the name of the newest file. Older files append `.1`, `.2` and so on.
     pub(super) fn file_name(&self) -> String {
-        let outcome = match self.outcome {
-            Outcome::Stopped => "stopped",
-            Outcome::Complete => "complete",
-            Outcome::Failed => "failed",
-        };
+        let outcome = self.outcome;
         format!(
             "{},{},{},{},{},{},{},{outcome}.log",
             self.service,
@@ -91,12 +89,7 @@ impl LogName {
             service_id: fields.next()?.parse().ok()?,
             spec_version: fields.next()?.parse().ok()?,
             stack: fields.next()?.to_owned(),
-            outcome: match fields.next()? {
-                "stopped" => Outcome::Stopped,
-                "complete" => Outcome::Complete,
-                "failed" => Outcome::Failed,
-                _ => return None,
-            },
+            outcome: fields.next()?.parse().ok()?,
         })
     }
 }

@@ -225,7 +225,7 @@ impl ProjectMount {
             File::from(reopen(found, OFlags::RDONLY)?).set_modified(now)?;
             let of_owner = (stat.st_mode >> 6) & 0o5;
             if !self.has_access(stat, of_owner) {
-                self.give_to_user(found)?;
+                set_owner(found, self.user)?;
             }
             Ok(())
         })
@@ -256,12 +256,12 @@ impl ProjectMount {
         }
         walk(&root, &path, |found, stat| {
             if stat.st_uid == owner && stat.st_ino != top_stat.st_ino {
-                self.give_to_user(found)?;
+                set_owner(found, self.user)?;
             }
             Ok(())
         })?;
         // The top comes last, so that an interrupted change is repeated.
-        self.give_to_user(&top)
+        set_owner(&top, self.user)
     }
 
     /// Returns whether the container's user has all permissions in `wanted`, such as 4 to read.
@@ -274,17 +274,11 @@ impl ProjectMount {
         };
         (stat.st_mode >> shift) & wanted == wanted
     }
+}
 
-    fn give_to_user(&self, found: &OwnedFd) -> io::Result<()> {
-        let (user, group) = (Uid::from_raw(self.user.0), Gid::from_raw(self.user.1));
-        Ok(fs::chownat(
-            found,
-            "",
-            Some(user),
-            Some(group),
-            AtFlags::EMPTY_PATH,
-        )?)
-    }
+fn set_owner(found: &OwnedFd, (user, group): (u32, u32)) -> io::Result<()> {
+    let (user, group) = (Some(Uid::from_raw(user)), Some(Gid::from_raw(group)));
+    Ok(fs::chownat(found, "", user, group, AtFlags::EMPTY_PATH)?)
 }
 
 /// Gives root the files that release 0.5.0 has deployed with the owner of its Git checkout.
@@ -297,24 +291,15 @@ fn repair_owners(root: &Root, path: &[u8]) -> io::Result<bool> {
         return Ok(false);
     }
 
-    let repair = |found: &OwnedFd| {
-        fs::chownat(
-            found,
-            "",
-            Some(Uid::ROOT),
-            Some(Gid::ROOT),
-            AtFlags::EMPTY_PATH,
-        )
-    };
     walk(root, path, |found, stat| {
         if is_wrong(stat) && stat.st_ino != top_stat.st_ino {
-            repair(found)?;
+            set_owner(found, (0, 0))?;
         }
         Ok(())
     })?;
 
     // The top comes last, so that an interrupted repair is repeated.
-    repair(&top)?;
+    set_owner(&top, (0, 0))?;
     Ok(true)
 }
 

@@ -5,7 +5,10 @@ use std::{collections::BTreeMap, fs, path::PathBuf};
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 use shoal_storage::btrfs::Image;
 
-use super::{INCOMING, Record, UNTOUCHED, VolumeError, Volumes, check_name, write_record};
+use super::{
+    INCOMING, Record, UNTOUCHED, VolumeError, Volumes, check_name, protected::refuse_busy,
+    write_record,
+};
 use crate::json_file::{failed, sync_parent};
 
 /// A copy that this node is receiving.
@@ -53,10 +56,7 @@ impl Volumes {
         };
         if !staged.exists() {
             let _changing = self.changing.lock();
-            if self.check_replaceable(copy)? && is_used() {
-                let name = copy.name.to_owned();
-                return Err(VolumeError::Busy { name });
-            }
+            refuse_busy(copy.name, self.check_replaceable(copy)? && is_used())?;
             return self.publish_return(
                 copy.name,
                 &Record {
@@ -72,13 +72,11 @@ impl Volumes {
         fs::write(&marker, "").map_err(failed("create", &marker))?;
         sync_parent(&path)?;
         let _changing = self.changing.lock();
-        let flags = if !self.check_replaceable(copy)? {
-            RenameFlags::NOREPLACE
-        } else if is_used() {
-            let name = copy.name.to_owned();
-            return Err(VolumeError::Busy { name });
-        } else {
+        let flags = if self.check_replaceable(copy)? {
+            refuse_busy(copy.name, is_used())?;
             RenameFlags::EXCHANGE
+        } else {
+            RenameFlags::NOREPLACE
         };
         let renamed = renameat_with(CWD, &staged, CWD, &directory, flags);
         renamed.map_err(|errno| failed("create", &directory)(errno.into()))?;

@@ -16,6 +16,7 @@ use tracing::warn;
 use super::{
     Volume, VolumeError,
     incoming::Incoming,
+    protected::refuse_busy,
     transfer::{self, Baseline, Channel, TransferError, Version},
 };
 use crate::{engine::Engine, spawn::blocking};
@@ -184,21 +185,14 @@ impl Engine {
             let name = name.to_owned();
             return Err(VolumeError::NotLocal { name }.into());
         }
-        let busy = || VolumeError::Busy {
-            name: name.to_owned(),
-        };
         if is_final {
-            if self.runs_with_volume(name) {
-                return Err(busy().into());
-            }
+            refuse_busy(name, self.runs_with_volume(name))?;
             volumes.mark_untouched(name)?;
         }
         // The marker is gone if a container has started during the pass, or if the volume was removed.
         let confirm = || {
-            if self.runs_with_volume(name) || !volumes.is_untouched(name) {
-                return Err(TransferError::from(busy()));
-            }
-            Ok(())
+            let is_busy = self.runs_with_volume(name) || !volumes.is_untouched(name);
+            refuse_busy(name, is_busy).map_err(TransferError::from)
         };
 
         let mut labels = volume.labels.clone();

@@ -227,7 +227,7 @@ fn in_image(name: &str) -> impl FnOnce(io::Error) -> VolumeError {
     }
 }
 
-fn refuse_busy(name: &str, is_busy: bool) -> Result<(), VolumeError> {
+pub(super) fn refuse_busy(name: &str, is_busy: bool) -> Result<(), VolumeError> {
     if is_busy {
         let name = name.to_owned();
         return Err(VolumeError::Busy { name });

@@ -6,7 +6,6 @@
 //! its container's pid namespace alive.
 
 use std::os::fd::{AsFd, OwnedFd};
-use std::os::unix::net::UnixStream;
 use std::time::{Duration, Instant};
 
 use rustix::pipe::{PipeFlags, pipe_with};
@@ -118,13 +117,9 @@ pub(super) fn make(
 ) -> Result<Exec, Failure> {
     let (output, output_writer) =
         pipe_with(PipeFlags::CLOEXEC).map_err(|errno| failed("create a pipe", errno))?;
-    let (report, their_report) =
-        UnixStream::pair().map_err(|error| failed("create a socket", error))?;
+    let (report, their_report) = Report::pair()?;
     // Only our end is non-blocking: the command expects an ordinary pipe.
     rustix::io::ioctl_fionbio(&output, true).map_err(|errno| failed("configure a pipe", errno))?;
-    report
-        .set_nonblocking(true)
-        .map_err(|error| failed("configure a socket", error))?;
     let errors = output_writer
         .try_clone()
         .map_err(|error| failed("duplicate a pipe", error))?;
@@ -140,11 +135,10 @@ pub(super) fn make(
             container,
             cgroup: groups,
             streams: Streams::Pipes([None, Some(output_writer), Some(errors)]),
-            report: their_report.into(),
+            report: their_report,
         })
     };
     // The child exits unless it receives this byte, so it never runs untracked.
-    let report = Report::new(report.into());
     let _ = rustix::io::write(&report.socket, &[1]);
     let limit = plan.output_limit.min(OUTPUT_LIMIT);
     let timeout = plan.timeout_ms.map(Duration::from_millis);

@@ -11,11 +11,10 @@ use super::container::{Stage, Waiter};
 use super::exec::{EventSource, Exec, make};
 use super::log::note;
 use super::server::{Server, Source};
-use super::spawn::{confinement, failed};
+use super::spawn::{confinement, failed, reap};
 use crate::errors::chain;
 use crate::plan::ExecPlan;
 use crate::protocol::Failure;
-use crate::sys::process;
 
 /// How often the cgroup of an exited process is polled until it is empty.
 const EMPTY_INTERVAL: Duration = Duration::from_millis(2);
@@ -94,13 +93,8 @@ impl Server {
                 }
             }
             EventSource::Process => {
-                let code = match process::wait(exec.pidfd.as_fd()) {
-                    Ok(None) => return,
-                    Ok(Some(code)) => code,
-                    Err(error) => {
-                        note(&format!("failed to wait for an exec process: {error}"));
-                        255
-                    }
+                let Some(code) = reap(&exec.pidfd, "an exec process") else {
+                    return;
                 };
                 let _ = epoll::delete(&self.epoll, &exec.pidfd);
                 exec.ended = Some((code, Instant::now()));

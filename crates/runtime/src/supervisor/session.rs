@@ -7,7 +7,6 @@
 use std::fs;
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
-use std::os::unix::net::UnixStream;
 use std::time::Instant;
 
 use rustix::pipe::{PipeFlags, pipe_with};
@@ -143,11 +142,7 @@ pub(super) fn make(
         process.capabilities.grant(all.permitted.bits());
     }
     let (streams, theirs) = streams(plan)?;
-    let (report, their_report) =
-        UnixStream::pair().map_err(|error| failed("create a socket", error))?;
-    report
-        .set_nonblocking(true)
-        .map_err(|error| failed("configure a socket", error))?;
+    let (report, their_report) = Report::pair()?;
     let directory = container.cgroup.open_v2()?;
     let mut cloned = clone_inside(first.as_fd(), 0, directory.as_ref().map(AsFd::as_fd))?;
     // The container has created child cgroups, as systemd does, so its own cgroup cannot contain processes.
@@ -165,7 +160,7 @@ pub(super) fn make(
             container: &first,
             cgroup: &container.cgroup,
             streams: theirs,
-            report: their_report.into(),
+            report: their_report,
         }),
         Cloned::Parent { pid, pidfd } => {
             let start_time = process_info::start_time(pid).unwrap_or(0);
@@ -179,7 +174,7 @@ pub(super) fn make(
                 pidfd: Some(pidfd),
                 is_child: true,
                 starting: Some((waiter, streams)),
-                report: Some(Report::new(report.into())),
+                report: Some(report),
                 waiting: Vec::new(),
                 ended: None,
             })

@@ -10,7 +10,7 @@ use super::container::{UNKNOWN_CODE, Waiter};
 use super::log::note;
 use super::server::{Server, Source};
 use super::session::{EventSource, Session, make, recorded};
-use super::spawn::{Report, failed};
+use super::spawn::{Report, failed, reap};
 use crate::plan::SessionPlan;
 use crate::process_info::{code_of_wait_status, status_of_other};
 use crate::protocol::{Failure, Reply, SessionId};
@@ -114,14 +114,10 @@ impl Server {
             return;
         };
         let code = if session.is_child {
-            match process::wait(pidfd.as_fd()) {
-                Ok(None) => return,
-                Ok(Some(code)) => code,
-                Err(error) => {
-                    note(&format!("failed to wait for an exec process: {error}"));
-                    UNKNOWN_CODE
-                }
-            }
+            let Some(code) = reap(pidfd, "an exec process") else {
+                return;
+            };
+            code
         } else {
             let SessionId { pid, start_time } = session.record.session;
             status_of_other(pid, start_time, pidfd).map_or(UNKNOWN_CODE, code_of_wait_status)

@@ -3,10 +3,12 @@
 use std::fs;
 use std::io::{self, Read, Write};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
+use std::os::unix::net::UnixStream;
 
 use nix::sched::{CloneFlags, setns};
 use rustix::process::{Pid, PidfdFlags, WaitId, WaitIdOptions, pidfd_open, waitid};
 
+use super::container::UNKNOWN_CODE;
 use super::log::note;
 use crate::child::ChildFailure;
 use crate::paths::ContainerPaths;
@@ -104,12 +106,18 @@ pub(super) struct Report {
 }
 
 impl Report {
-    pub(super) fn new(socket: OwnedFd) -> Self {
-        Self {
-            socket,
+    /// Creates a non-blocking report, and the child's end of its socket.
+    pub(super) fn pair() -> Result<(Self, OwnedFd), Failure> {
+        let (ours, theirs) =
+            UnixStream::pair().map_err(|error| failed("create a socket", error))?;
+        let configured = ours.set_nonblocking(true);
+        configured.map_err(|error| failed("configure a socket", error))?;
+        let report = Self {
+            socket: ours.into(),
             text: Vec::new(),
             fds: Vec::new(),
-        }
+        };
+        Ok((report, theirs.into()))
     }
 
     /// Reads the available data. Returns `false` at the end of the stream.
@@ -134,6 +142,14 @@ impl Report {
             .ok()
             .map(Failure::from)
     }
+}
+
+/// Reaps a child and returns its exit code, or `None` if it still runs.
+pub(super) fn reap(child: &OwnedFd, what: impl std::fmt::Display) -> Option<i32> {
+    process::wait(child.as_fd()).unwrap_or_else(|error| {
+        note(&format!("failed to wait for {what}: {error}"));
+        Some(UNKNOWN_CODE)
+    })
 }
 
 pub(super) fn failed(what: &str, error: impl std::fmt::Display) -> Failure {

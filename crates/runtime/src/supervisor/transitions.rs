@@ -1,6 +1,5 @@
 //! Handles two events of a container: it becomes ready, or it exits.
 
-use std::os::fd::AsFd;
 use std::time::{Duration, Instant};
 
 use jiff::Timestamp;
@@ -11,13 +10,13 @@ use super::container::{Container, Ending, Stage, UNKNOWN_CODE};
 use super::log::note;
 use super::pool::RESERVE;
 use super::server::Server;
+use super::spawn::reap;
 use super::{create, directories};
 use crate::child::{ChildFailure, READY};
 use crate::plan::Layer;
 use crate::process_info::{self, code_of_wait_status, status_of_other};
 use crate::protocol::{Failure, Reply};
 use crate::state::{ExitStatus, Stream};
-use crate::sys::process;
 
 /// How long to wait for the daemon to report the exit status of a process that exited while no supervisor was running.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
@@ -109,17 +108,11 @@ impl Server {
             return;
         };
         let status = if container.is_child {
-            match process::wait(pidfd.as_fd()) {
-                Ok(Some(code)) => Some(code),
-                Ok(None) => return,
-                Err(error) => {
-                    note(&format!(
-                        "failed to wait for container {}: {error}",
-                        container.record.id
-                    ));
-                    Some(UNKNOWN_CODE)
-                }
-            }
+            let what = format_args!("container {}", container.record.id);
+            let Some(code) = reap(pidfd, what) else {
+                return;
+            };
+            Some(code)
         } else {
             adopted_status(container).map(code_of_wait_status)
         };

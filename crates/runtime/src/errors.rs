@@ -45,12 +45,12 @@ pub(crate) fn at(action: &'static str, path: &Path) -> impl Fn(io::Error) -> Pat
 }
 
 /// Treats an error of the given kind as success.
-pub(crate) fn ignore(kind: io::ErrorKind, result: io::Result<()>) -> io::Result<()> {
-    result.or_else(|error| {
-        if error.kind() == kind {
-            Ok(())
-        } else {
-            Err(error)
-        }
-    })
+pub(crate) fn ignore(
+    kind: io::ErrorKind,
+    result: Result<(), impl Into<io::Error>>,
+) -> io::Result<()> {
+    match result.map_err(Into::<io::Error>::into) {
+        Err(error) if error.kind() == kind => Ok(()),
+        result => result,
+    }
 }

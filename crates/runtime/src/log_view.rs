@@ -73,7 +73,7 @@ impl LogView {
 
         let containers = self.containers()?;
         let made = mkdirat(&containers, id, Mode::from_raw_mode(DIRECTORY_MODE));
-        ignore(AlreadyExists, made.map_err(io::Error::from))?;
+        ignore(AlreadyExists, made)?;
         let directory = open(containers, id)?;
 
         // A shipper reads the description as soon as it finds the log.
@@ -146,7 +146,7 @@ fn link(directory: &OwnedFd, log: &Path) -> io::Result<()> {
         {
             let _ = unlinkat(directory, name(n), AtFlags::empty());
             let linked = linkat(CWD, rotated(log, n), directory, name(n), AtFlags::empty());
-            ignore(AlreadyExists, linked.map_err(io::Error::from))?;
+            ignore(AlreadyExists, linked)?;
         }
     }
     Ok(())

@@ -13,10 +13,11 @@ use std::path::{Path, PathBuf};
 
 use rustix::buffer::spare_capacity;
 use rustix::fs::{
-    AtFlags, Dir, FileType, Gid, Mode, OFlags, ResolveFlags, Stat, Timespec, Timestamps, Uid,
-    XattrFlags,
+    AtFlags, FileType, Gid, Mode, OFlags, ResolveFlags, Stat, Timespec, Timestamps, Uid, XattrFlags,
 };
 use rustix::io::Errno;
+
+use super::populate;
 
 /// The prefixes of overlayfs's internal extended attributes, which are not copied.
 const OVERLAYS: [&[u8]; 2] = [b"trusted.overlay.", b"user.overlay."];
@@ -56,14 +57,9 @@ impl TreeCopy<'_> {
             )));
         }
 
-        for entry in Dir::read_from(from)? {
-            let entry = entry?;
-            let name = entry.file_name();
-            if matches!(name.to_bytes(), b"." | b"..") {
-                continue;
-            }
+        for name in populate::names(from.as_fd())? {
             let path = path.join(OsStr::from_bytes(name.to_bytes()));
-            self.entry(from, to, name, path)?;
+            self.entry(from, to, &name, path)?;
         }
         // Last, because creating entries changes the directory's times.
         keep(from, to)

@@ -1,16 +1,18 @@
 //! Devices in `/dev`.
 
 use std::fs;
+use std::io::ErrorKind::AlreadyExists;
 use std::os::fd::BorrowedFd;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use rustix::fs::{AtFlags, Gid, Mode, Uid};
+use rustix::fs::{AtFlags, FileType, Gid, Mode, Uid};
 use rustix::io::Errno;
 
 use super::failure::{ChildFailure, Context};
 use super::in_root::{ensure_directory, split};
 use super::sources::{Source, clone_source, own_mount, place};
+use crate::errors::ignore;
 use crate::plan::{DeviceNode, MountPlan};
 
 /// Devices every container has (OCI runtime spec, "default devices"), as (name, major, minor).
@@ -104,27 +106,15 @@ pub(super) fn are_needed(mounts: &[MountPlan]) -> bool {
     dev.is_none_or(|mount| !mount.kind.is_bind())
 }
 
-/// A `/dev` that is not a new tmpfs may already have an entry.
-fn unless_existing(result: rustix::io::Result<()>) -> rustix::io::Result<()> {
-    match result {
-        Err(Errno::EXIST) => Ok(()),
-        other => other,
-    }
-}
-
 fn default_devices(root: BorrowedFd<'_>) -> Result<(), ChildFailure> {
     let dev = ensure_directory(root, "/dev").context("open /dev")?;
     let umask = rustix::process::umask(Mode::empty());
     for (name, major, minor) in DEFAULT_DEVICES {
         let mode = Mode::from_raw_mode(0o666);
-        unless_existing(rustix::fs::mknodat(
-            &dev,
-            name,
-            rustix::fs::FileType::CharacterDevice,
-            mode,
-            rustix::fs::makedev(major, minor),
-        ))
-        .context(format_args!("create /dev/{name}"))?;
+        let (kind, device) = (FileType::CharacterDevice, rustix::fs::makedev(major, minor));
+        let made = rustix::fs::mknodat(&dev, name, kind, mode, device);
+        // A `/dev` that is not a new tmpfs may already have an entry.
+        ignore(AlreadyExists, made).context(format_args!("create /dev/{name}"))?;
     }
     rustix::process::umask(umask);
     link_devices(root)
@@ -134,7 +124,7 @@ fn default_devices(root: BorrowedFd<'_>) -> Result<(), ChildFailure> {
 fn link_devices(root: BorrowedFd<'_>) -> Result<(), ChildFailure> {
     let dev = ensure_directory(root, "/dev").context("open /dev")?;
     for (name, to) in DEV_LINKS {
-        unless_existing(rustix::fs::symlinkat(to, &dev, name))
+        ignore(AlreadyExists, rustix::fs::symlinkat(to, &dev, name))
             .context(format_args!("link /dev/{name}"))?;
     }
     Ok(())
@@ -170,7 +160,7 @@ fn make_device(root: BorrowedFd<'_>, device: &DeviceNode) -> Result<(), ChildFai
     let what = format_args!("create device {}", device.path);
     let (parent, name) = split(&device.path);
     let parent = ensure_directory(root, parent).context(what)?;
-    let kind = rustix::fs::FileType::from_raw_mode(device.mode);
+    let kind = FileType::from_raw_mode(device.mode);
     let mode = Mode::from_raw_mode(device.mode & 0o7777);
     let number = rustix::fs::makedev(device.major, device.minor);
     match rustix::fs::mknodat(&parent, name, kind, mode, number) {

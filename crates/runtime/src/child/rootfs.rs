@@ -432,13 +432,7 @@ fn mount_cgroups(
         let target = target::open(root, &mount.target, tree.as_fd())?;
         return attach_to(tree.as_fd(), target.as_fd()).context(what);
     }
-    let writable = MountPlan {
-        attributes: MountAttributes::default(),
-        kind: MountKind::Cgroup,
-        target: mount.target.clone(),
-        copy_up: false,
-        ..*mount
-    };
+    let writable = own_mount(&mount.target);
     // This tmpfs is new and empty, so the paths in it need no checks.
     let top = mount_filesystem(root, &writable, "tmpfs", "tmpfs", "mode=755")?;
     for (name, tree) in groups {

@@ -131,7 +131,7 @@ impl Runtime {
 }
 
 /// An invalid id names no container, and must not become part of a path.
-fn check_id(id: &str) -> Result<(), OperationError> {
+pub(super) fn check_id(id: &str) -> Result<(), OperationError> {
     crate::plan::check_id(id).map_err(|_| OperationError::NotFound(id.to_owned()))
 }
 

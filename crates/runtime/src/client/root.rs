@@ -8,6 +8,7 @@ use std::path::PathBuf;
 use nix::sched::{CloneFlags, unshare};
 use rustix::fs::{Mode, OFlags};
 
+use super::data::check_id;
 use super::error::{OpenError, OperationError};
 use super::runtime::{Runtime, unexpected};
 use crate::child::{copy_up, mount_detached, open_subpath};
@@ -65,9 +66,7 @@ impl Runtime {
     /// container's writable layer over `rootfs`, mounted until the descriptor is dropped. Drop it before the next
     /// [`Self::create`] of the id, which waits for it, before [`Self::delete`], and before calling this again.
     pub async fn root(&self, id: &str, rootfs: &Rootfs) -> Result<ContainerRoot, OperationError> {
-        if crate::plan::check_id(id).is_err() {
-            return Err(OperationError::NotFound(id.to_owned()));
-        }
+        check_id(id)?;
         match self.inner.ask(&Request::Root { id: id.to_owned() }).await? {
             (Reply::Root { remap }, mut fds) => {
                 let directory = fds.pop().ok_or(OpenError::Protocol)?;

@@ -6,6 +6,7 @@ use std::os::unix::fs::OpenOptionsExt;
 
 use tokio::net::unix::pipe;
 
+use super::data::check_id;
 use super::error::OperationError;
 use super::runtime::Runtime;
 use crate::paths::ContainerPaths;
@@ -50,10 +51,7 @@ impl Runtime {
     }
 
     fn bundle(&self, id: &str) -> Result<ContainerPaths, OperationError> {
-        match crate::plan::check_id(id) {
-            Ok(()) => Ok(self.inner.paths.container(id)),
-            Err(_) => Err(OperationError::NotFound(id.to_owned())),
-        }
+        check_id(id).map(|()| self.inner.paths.container(id))
     }
 
     /// Returns the error for a failed write to a container's FIFO.

@@ -163,7 +163,7 @@ fn check_hooks(hooks: &Hooks) -> Result<(), InvalidSpec> {
     Ok(())
 }
 
-fn all(hooks: &Hooks) -> impl Iterator<Item = (&'static str, &Hook)> {
+pub(super) fn all(hooks: &Hooks) -> impl Iterator<Item = (&'static str, &Hook)> {
     let lists = [
         ("hooks.prestart", hooks.prestart()),
         ("hooks.createRuntime", hooks.create_runtime()),

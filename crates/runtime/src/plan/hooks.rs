@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use oci_spec::runtime::{Hook, Spec};
 use serde::{Deserialize, Serialize};
 
+use super::bundle;
 use super::error::InvalidSpec;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -23,16 +24,9 @@ pub(super) fn hooks(spec: &Spec) -> Result<Vec<HookPlan>, InvalidSpec> {
     let Some(hooks) = spec.hooks() else {
         return Ok(Vec::new());
     };
-    for (field, list) in [
-        ("hooks.prestart", hooks.prestart()),
-        ("hooks.createRuntime", hooks.create_runtime()),
-        ("hooks.startContainer", hooks.start_container()),
-        ("hooks.poststart", hooks.poststart()),
-        ("hooks.poststop", hooks.poststop()),
-    ] {
-        if list.as_ref().is_some_and(|list| !list.is_empty()) {
-            return Err(InvalidSpec::unsupported(field));
-        }
+    let mut fields = bundle::all(hooks).map(|(field, _)| field);
+    if let Some(field) = fields.find(|field| *field != "hooks.createContainer") {
+        return Err(InvalidSpec::unsupported(field));
     }
     let hooks = hooks.create_container().iter().flatten();
     hooks.map(hook).collect()

@@ -3,8 +3,6 @@
 use std::fs;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 
-use rustix::fs::{Mode, OFlags};
-
 use super::container::{self, Container, Record, Stage};
 use super::directories::{
     self, CGROUP_TIMEOUT, fill_state, make_bundle, make_state, renew_state, step, write_etc,
@@ -196,9 +194,7 @@ fn clone_process(
             }
             Some(path) => {
                 // Opening the path must not block the supervisor.
-                let open = OFlags::RDONLY | OFlags::NONBLOCK | OFlags::CLOEXEC;
-                let namespace = rustix::fs::open(path, open, Mode::empty())
-                    .map_err(|errno| step("open", path)(errno.into()))?;
+                let namespace = container::open_reader(path).map_err(step("open", path))?;
                 clone_inside(namespace.as_fd(), flags, directory)?
             }
             None => clone_child(flags, directory),

@@ -124,10 +124,7 @@ impl RunningSupervisor {
 
 /// Whether a process has exited, even if it was not reaped yet.
 pub(super) fn has_ended(pidfd: &OwnedFd) -> io::Result<bool> {
-    let now = Timespec {
-        tv_sec: 0,
-        tv_nsec: 0,
-    };
+    let now = Timespec::default();
     Ok(poll(&mut [PollFd::new(pidfd, PollFlags::IN)], Some(&now))? > 0)
 }
 

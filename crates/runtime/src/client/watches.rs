@@ -12,7 +12,7 @@ use rustix::fs::inotify::{self, CreateFlags, ReadFlags, WatchFlags};
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 use tokio::sync::Notify;
-use tokio::task::AbortHandle;
+use tokio_util::task::AbortOnDropHandle;
 
 use super::executor::watched;
 
@@ -23,7 +23,7 @@ pub(super) struct Watches(Mutex<Weak<Instance>>);
 struct Instance {
     inotify: Arc<AsyncFd<OwnedFd>>,
     watchers: Arc<Watchers>,
-    reading: AbortHandle,
+    _reading: AbortOnDropHandle<()>,
 }
 
 /// The watchers of each directory, by watch descriptor.
@@ -63,11 +63,11 @@ impl Watches {
         let inotify = inotify::init(CreateFlags::NONBLOCK | CreateFlags::CLOEXEC)?;
         let inotify = Arc::new(watched(inotify, Interest::READABLE)?);
         let watchers: Arc<Watchers> = Arc::default();
-        let reading = tokio::spawn(read(inotify.clone(), watchers.clone())).abort_handle();
+        let reading = tokio::spawn(read(inotify.clone(), watchers.clone()));
         let instance = Arc::new(Instance {
             inotify,
             watchers,
-            reading,
+            _reading: AbortOnDropHandle::new(reading),
         });
         *known = Arc::downgrade(&instance);
         Ok(instance)
@@ -93,12 +93,6 @@ impl Drop for Watch {
             // This fails if the directory was deleted, which already removed the watch.
             let _ = inotify::remove_watch(self.instance.inotify.get_ref(), self.number);
         }
-    }
-}
-
-impl Drop for Instance {
-    fn drop(&mut self) {
-        self.reading.abort();
     }
 }
 

@@ -4,9 +4,8 @@ use std::fs;
 use std::sync::LazyLock;
 
 use oci_spec::runtime::{
-    Capability, Linux, LinuxCapabilities, LinuxDeviceCgroup, LinuxDeviceCgroupBuilder,
-    LinuxDeviceType, LinuxNamespace, LinuxNamespaceType, LinuxResources, Mount, MountBuilder,
-    Process, RootBuilder, Spec, User,
+    Capability, Linux, LinuxCapabilities, LinuxDeviceCgroup, LinuxDeviceType, LinuxNamespace,
+    LinuxNamespaceType, LinuxResources, Mount, MountBuilder, Process, RootBuilder, Spec, User,
 };
 
 /// Returns the default spec of a container. It has no seccomp section: the caller adds the filter of
@@ -182,22 +181,11 @@ fn masked_paths() -> Vec<String> {
 /// Denies all devices, then allows the defaults of runc and Docker: creating any node, and using
 /// the harmless ones.
 pub(super) fn device_rules() -> Vec<LinuxDeviceCgroup> {
-    let rule = |allow: bool,
-                kind: LinuxDeviceType,
-                major: Option<i64>,
-                minor: Option<i64>,
-                access: &str| {
-        let mut rule = LinuxDeviceCgroupBuilder::default()
-            .allow(allow)
-            .typ(kind)
-            .access(access);
-        if let Some(major) = major {
-            rule = rule.major(major);
-        }
-        if let Some(minor) = minor {
-            rule = rule.minor(minor);
-        }
-        rule.build().expect("a rule of constants is valid")
+    let rule = |allow, kind, major, minor, access: &str| {
+        let mut rule = LinuxDeviceCgroup::default();
+        rule.set_allow(allow).set_access(Some(access.to_owned()));
+        rule.set_typ(Some(kind)).set_major(major).set_minor(minor);
+        rule
     };
     let character = LinuxDeviceType::C;
     let mut rules = vec![

@@ -170,13 +170,7 @@ fn group(linux: &Linux) -> Result<Option<String>, InvalidSpec> {
 }
 
 fn namespaces(linux: &Linux) -> Result<Namespaces, InvalidSpec> {
-    let mut namespaces = Namespaces {
-        clone_flags: 0,
-        cgroup: false,
-        joined: Vec::new(),
-        pids_of: None,
-        remap: None,
-    };
+    let mut namespaces = Namespaces::default();
     let mut seen = Vec::new();
     for namespace in linux.namespaces().iter().flatten() {
         if seen.contains(&namespace.typ()) {

@@ -143,7 +143,7 @@ pub enum Input {
     Once,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Namespaces {
     /// The `CLONE_NEW*` flags to pass to `clone`. The cgroup namespace is created later, once the process is in its cgroup.
     pub(crate) clone_flags: u64,

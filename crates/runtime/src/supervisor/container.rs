@@ -30,7 +30,7 @@ use crate::state::{ContainerState, ExitStatus, Phase, Started, Stream};
 pub(super) const RECORD_VERSION: u32 = 5;
 
 /// A container's state on disk. Records of other versions must stay readable, so new fields have defaults.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Record {
     #[serde(default)]
     pub(super) version: u32,

@@ -251,21 +251,15 @@ fn record(plan: &Plan, made_state: bool) -> Record {
     Record {
         version: container::RECORD_VERSION,
         id: plan.id.clone(),
-        pid: 0,
-        start_time: 0,
         boot_id: process_info::boot_id(),
-        ready: false,
         made_state,
-        started_at: None,
-        exit: None,
-        code: None,
         log: plan.log.clone(),
         terminal: plan.process.terminal,
         layer: plan.layer,
         // A keeper may be killed before its container.
         shares_pids: !plan.namespaces.owns(libc::CLONE_NEWPID) || plan.other.is_some(),
         kept: plan.other.is_some(),
-        first: None,
+        ..Record::default()
     }
 }
 

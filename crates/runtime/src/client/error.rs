@@ -18,15 +18,6 @@ pub enum OpenError {
         /// What is wrong with it.
         reason: &'static str,
     },
-    /// A directory could not be created or cleaned.
-    #[error("failed to prepare {path}")]
-    Prepare {
-        /// The directory.
-        path: PathBuf,
-        /// The OS error.
-        #[source]
-        source: io::Error,
-    },
     /// The supervisor's executable could not be run.
     #[error("failed to run the supervisor {exe}")]
     Run {

@@ -35,7 +35,7 @@ pub(super) fn apply(oci: &mut Spec, blueprint: &Blueprint, joins: &Joins) -> Res
         mounts.retain(|mount| *mount.destination() != Path::new(SHM));
     }
     if host.shm_bytes > 0 && host.ipc == Share::Own {
-        edit_mount(oci, SHM, |options| {
+        edit_mount(oci, Path::new(SHM), |options| {
             options.retain(|option| !option.starts_with("size="));
             options.push(format!("size={}", host.shm_bytes));
         });
@@ -48,7 +48,7 @@ pub(super) fn apply(oci: &mut Spec, blueprint: &Blueprint, joins: &Joins) -> Res
         ),
     ] {
         if is_writable {
-            edit_mount(oci, target, |options| {
+            edit_mount(oci, Path::new(target), |options| {
                 options.retain(|option| option != "ro");
             });
         }
@@ -119,9 +119,9 @@ pub(super) fn join(linux: &mut Linux, kind: LinuxNamespaceType, name: &str, proc
     namespaces.push(namespace);
 }
 
-fn edit_mount(oci: &mut Spec, target: &str, edit: impl FnOnce(&mut Vec<String>)) {
+pub(super) fn edit_mount(oci: &mut Spec, target: &Path, edit: impl FnOnce(&mut Vec<String>)) {
     let mut mounts = oci.mounts_mut().iter_mut().flatten();
-    if let Some(mount) = mounts.find(|mount| mount.destination() == Path::new(target)) {
+    if let Some(mount) = mounts.find(|mount| mount.destination() == target) {
         edit(mount.options_mut().get_or_insert_default());
     }
 }

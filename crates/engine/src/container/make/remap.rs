@@ -7,7 +7,7 @@ use std::path::Path;
 
 use oci_spec::runtime::Spec;
 
-use super::error::SpecError;
+use super::{error::SpecError, host::edit_mount};
 use crate::{
     blueprint::{Blueprint, MountSource},
     volumes::Volumes,
@@ -42,9 +42,5 @@ pub(crate) fn idmap_binds(oci: &mut Spec, blueprint: &Blueprint) {
 }
 
 fn idmap(oci: &mut Spec, target: &Path) {
-    let mut mounts = oci.mounts_mut().iter_mut().flatten();
-    if let Some(mount) = mounts.find(|mount| mount.destination() == target) {
-        let options = mount.options_mut().get_or_insert_default();
-        options.push("remap".to_owned());
-    }
+    edit_mount(oci, target, |options| options.push("remap".to_owned()));
 }

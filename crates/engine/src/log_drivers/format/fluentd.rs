@@ -3,7 +3,7 @@
 use rmp::encode::{
     write_array_len, write_ext_meta, write_map_len, write_sint, write_str, write_uint,
 };
-use shoal_runtime::{LogLine, Stream};
+use shoal_runtime::LogLine;
 
 use super::{Batch, is_partial, text};
 use crate::log_drivers::origin::Origin;
@@ -65,14 +65,10 @@ fn record(
 ) -> Result<(), rmp::encode::ValueWriteError> {
     let text = String::from_utf8_lossy(text(line));
     let name = format!("/{}", origin.name);
-    let source = match line.stream {
-        Stream::Stdout => "stdout",
-        Stream::Stderr => "stderr",
-    };
     let own = [
         ("container_id", &*origin.id),
         ("container_name", &*name),
-        ("source", source),
+        ("source", line.stream.name()),
         ("log", &*text),
     ];
     let partial = is_partial(line).then_some(("partial_message", "true"));
@@ -94,6 +90,8 @@ fn count(length: usize) -> u32 {
 
 #[cfg(test)]
 mod tests {
+    use shoal_runtime::Stream;
+
     use super::*;
     use crate::log_drivers::{format::tests::line, origin::tests::origin};
 

@@ -1,13 +1,9 @@
 //! Computes one digest of a tree that does not change, so that two nodes can compare their copies.
 
 use std::{
-    ffi::OsStr,
     fs::File,
     io,
-    os::{
-        fd::OwnedFd,
-        unix::{ffi::OsStrExt, fs::MetadataExt},
-    },
+    os::{fd::OwnedFd, unix::fs::MetadataExt},
     path::Path,
 };
 
@@ -17,9 +13,10 @@ use tokio_util::sync::CancellationToken;
 
 use super::{
     message::{BLOCK_SIZE, DEPTH_LIMIT},
-    tree::{next_block, read_attributes, read_block},
+    send::Entry,
+    tree::{next_block, read_block},
 };
-use crate::files::root::{by_number, names, open_below, reopen};
+use crate::files::root::{names, reopen};
 
 /// Covers names, contents, owners, modes and extended attributes. It omits times and holes, which
 /// `btrfs receive` does not always reproduce.
@@ -48,10 +45,9 @@ impl Walk<'_> {
         }
 
         for name in names(directory)? {
-            let found = File::from(open_below(directory, &name)?);
-            let metadata = found.metadata()?;
-            let path = Path::new(&by_number(directory)).join(OsStr::from_bytes(&name));
-            let extended = read_attributes(&path, &metadata)?.extended;
+            let entry = Entry::open(directory, &name)?;
+            let (found, metadata) = (entry.found, entry.metadata);
+            let extended = entry.attributes.extended;
             let inode = (
                 metadata.mode(),
                 metadata.uid(),
@@ -61,7 +57,6 @@ impl Walk<'_> {
             self.hasher
                 .update(&serde_json::to_vec(&(depth, name, inode, extended))?);
 
-            let found = OwnedFd::from(found);
             if metadata.is_dir() {
                 self.directory(&found, depth + 1)?;
             } else if metadata.is_symlink() {

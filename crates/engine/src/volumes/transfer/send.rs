@@ -79,9 +79,9 @@ pub(super) struct Sender<'a> {
 
 /// An open directory entry.
 pub(super) struct Entry {
-    found: OwnedFd,
-    metadata: Metadata,
-    attributes: Attributes,
+    pub(super) found: OwnedFd,
+    pub(super) metadata: Metadata,
+    pub(super) attributes: Attributes,
 }
 
 impl Entry {

@@ -86,29 +86,24 @@ impl Cgroup {
     /// Returns the groups that [`Self::make_exec`] created and that were left behind, by a dead supervisor or
     /// because they were busy.
     pub(crate) fn execs(&self) -> Vec<Self> {
-        let path = self.paths().next();
-        let entries = path.and_then(|path| fs::read_dir(path).ok());
-        let entries = entries.into_iter().flatten().flatten();
+        let groups = self.paths().take(1).flat_map(|path| children(path));
         let is_exec = |name: &std::ffi::OsStr| {
             let name = name
                 .to_str()
                 .and_then(|name| name.strip_prefix(EXEC_PREFIX));
             name.is_some_and(|number| number.parse::<u64>().is_ok())
         };
-        entries
-            .filter(|entry| is_exec(&entry.file_name()))
-            .map(|entry| {
-                let own = entry.path();
-                match &self.v2 {
-                    Some(_) => Self {
-                        v2: Some(own),
-                        v1: Vec::new(),
-                    },
-                    None => Self {
-                        v2: None,
-                        v1: vec![(String::new(), own)],
-                    },
-                }
+        groups
+            .filter(|own| own.file_name().is_some_and(is_exec))
+            .map(|own| match &self.v2 {
+                Some(_) => Self {
+                    v2: Some(own),
+                    v1: Vec::new(),
+                },
+                None => Self {
+                    v2: None,
+                    v1: vec![(String::new(), own)],
+                },
             })
             .collect()
     }

@@ -251,10 +251,7 @@ impl Server {
         let mut events = Vec::with_capacity(128);
         while !(self.stopping && self.connections.values().all(|c| c.outgoing.is_empty())) {
             events.clear();
-            let timeout = self.timeout().map(|timeout| rustix::event::Timespec {
-                tv_sec: i64::try_from(timeout.as_secs()).unwrap_or(i64::MAX),
-                tv_nsec: i64::from(timeout.subsec_nanos()),
-            });
+            let timeout = self.timeout().and_then(|left| left.try_into().ok());
             match epoll::wait(
                 &self.epoll,
                 rustix::buffer::spare_capacity(&mut events),

@@ -268,20 +268,13 @@ impl<'a> Transaction<'a> {
     }
 
     pub(crate) fn delete_table(&mut self) {
-        let table = self.table;
-        self.message(format!("delete table {}", table.name), DELTABLE, 0)
-            .attr_str(1, &table.name);
+        self.message(format!("delete table {}", self.table.name), DELTABLE, 0);
     }
 
     /// Fails the transaction with EEXIST if the table exists.
     pub(crate) fn require_new_table(&mut self) {
-        let table = self.table;
-        self.message(
-            format!("table {}", table.name),
-            NEWTABLE,
-            NLM_F_CREATE | NLM_F_EXCL,
-        )
-        .attr_str(1, &table.name);
+        let label = format!("table {}", self.table.name);
+        self.message(label, NEWTABLE, NLM_F_CREATE | NLM_F_EXCL);
     }
 
     /// Creates the table with its sets, chains and rules.
@@ -297,7 +290,6 @@ impl<'a> Transaction<'a> {
     fn create_table_with(&mut self, flags: u32) {
         let table = self.table;
         self.message(format!("table {}", table.name), NEWTABLE, NLM_F_CREATE)
-            .attr_str(1, &table.name)
             .attr_be32(2, flags);
         for (set, id) in table.sets.iter().zip(1..) {
             self.create_set(set, id);
@@ -312,10 +304,8 @@ impl<'a> Transaction<'a> {
     }
 
     pub(crate) fn create_chain(&mut self, chain: &Chain) {
-        let table = self.table;
         let batch = self
             .message(format!("chain {}", chain.name), NEWCHAIN, NLM_F_CREATE)
-            .attr_str(1, &table.name)
             .attr_str(3, &chain.name);
         if let Some(base) = chain.base {
             batch
@@ -328,19 +318,15 @@ impl<'a> Transaction<'a> {
     }
 
     pub(crate) fn replace_rules(&mut self, chain: &Chain) {
-        let table = self.table;
         self.message(format!("flush chain {}", chain.name), DELRULE, 0)
-            .attr_str(1, &table.name)
             .attr_str(2, &chain.name);
         self.create_rules(chain);
     }
 
     pub(crate) fn create_rules(&mut self, chain: &Chain) {
-        let table = self.table;
         for (rule, number) in chain.rules.iter().zip(1..) {
             let label = format!("rule {number} of chain {}", chain.name);
             self.message(label, NEWRULE, NLM_F_CREATE | NLM_F_APPEND)
-                .attr_str(1, &table.name)
                 .attr_str(2, &chain.name)
                 .nest(4, |b| rule.iter().for_each(|expr| expr.encode(b)))
                 .attr(7, &signature(rule));
@@ -348,7 +334,6 @@ impl<'a> Transaction<'a> {
     }
 
     fn create_set(&mut self, set: &Set, id: u32) {
-        let table = self.table;
         let (key_type, key_length) = type_of(set.key);
         let flags = match set.data {
             Data::None => 0,
@@ -357,7 +342,6 @@ impl<'a> Transaction<'a> {
         };
         let batch = self
             .message(format!("set {}", set.name), NEWSET, NLM_F_CREATE)
-            .attr_str(1, &table.name)
             .attr_str(2, set.name)
             .attr_be32(3, flags)
             .attr_be32(4, key_type)
@@ -425,10 +409,8 @@ impl<'a> Transaction<'a> {
         data: impl Fn(&mut Batch, &[u8]),
     ) {
         let mut elements = elements.into_iter().peekable();
-        let table = self.table;
         while elements.peek().is_some() {
             self.message(format!("elements of {set}"), kind, flags)
-                .attr_str(1, &table.name)
                 .attr_str(2, set)
                 .nest(3, |b| {
                     for (key, value) in elements.by_ref().take(CHUNK) {
@@ -441,11 +423,13 @@ impl<'a> Transaction<'a> {
         }
     }
 
+    /// Starts a message. In every kind of message, attribute 1 names the table.
     fn message(&mut self, label: String, kind: u16, flags: u16) -> &mut Batch {
         self.empty = false;
         // Errors are always reported, except that errors at commit time are reported only with NLM_F_ACK.
         self.batch
             .message(label, kind, flags | NLM_F_ACK, &family(NFPROTO_INET, 0))
+            .attr_str(1, &self.table.name)
     }
 }
 

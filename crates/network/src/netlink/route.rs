@@ -125,41 +125,28 @@ impl Route {
 impl Batch {
     pub(crate) fn add_route(&mut self, wanted: Route) {
         let flags = NLM_F_CREATE | NLM_F_REPLACE;
-        let label = format!("route to {}", wanted.to);
-        self.route(label, RTM_NEWROUTE, flags, wanted);
+        self.route(RTPROT_SHOAL, RTM_NEWROUTE, flags, wanted);
     }
 
     /// Adds a route as `ip route replace` does: its gateway must be on the link, and it is not marked as Shoal's.
     pub(crate) fn add_plain_route(&mut self, wanted: Route) {
         let flags = NLM_F_CREATE | NLM_F_REPLACE;
-        let label = format!("route to {}", wanted.to);
-        self.route_of(RouteProtocol::Boot, label, RTM_NEWROUTE, flags, wanted);
+        self.route(RouteProtocol::Boot, RTM_NEWROUTE, flags, wanted);
     }
 
     /// Adds a route, and fails with EEXIST if the destination already has one.
     pub(crate) fn add_first_route(&mut self, wanted: Route) {
         let flags = NLM_F_CREATE | NLM_F_EXCL;
-        let label = format!("route to {}", wanted.to);
-        self.route(label, RTM_NEWROUTE, flags, wanted);
+        self.route(RTPROT_SHOAL, RTM_NEWROUTE, flags, wanted);
     }
 
     pub(crate) fn delete_route(&mut self, unwanted: Route) {
-        let label = format!("delete route to {}", unwanted.to);
-        self.route(label, RTM_DELROUTE, 0, unwanted);
+        self.route(RTPROT_SHOAL, RTM_DELROUTE, 0, unwanted);
     }
 
-    fn route(&mut self, label: String, kind: u16, flags: u16, route: Route) {
-        self.route_of(RTPROT_SHOAL, label, kind, flags, route);
-    }
-
-    fn route_of(
-        &mut self,
-        owner: RouteProtocol,
-        label: String,
-        kind: u16,
-        flags: u16,
-        route: Route,
-    ) {
+    fn route(&mut self, owner: RouteProtocol, kind: u16, flags: u16, route: Route) {
+        let verb = if kind == RTM_DELROUTE { "delete " } else { "" };
+        let label = format!("{verb}route to {}", route.to);
         let mut header = RouteHeader::default();
         header.address_family = route.to.addr.into();
         header.destination_prefix_length = route.to.prefix;

@@ -133,27 +133,14 @@ fn run(
             Container::Absent | Container::Created => Action::Prepare,
             Container::Running | Container::Exited { .. } => enter(TaskState::Ready, "prepared"),
         },
-        TaskState::Ready if desired == Desired::Ready => match container {
-            Container::Absent => Action::Prepare,
-            _ => Action::Wait,
-        },
-        TaskState::Ready => match container {
-            Container::Absent => Action::Prepare,
-            _ => enter(TaskState::Starting, "starting"),
-        },
-        TaskState::Starting => match container {
-            Container::Created => Action::Start,
-            Container::Running => match health {
-                None | Some(HealthStatus::Healthy) => enter(TaskState::Running, "started"),
-                Some(HealthStatus::Starting) => Action::AwaitExit,
-                Some(HealthStatus::Unhealthy) => Action::Stop,
-            },
-            Container::Absent => lost(),
-            Container::Exited {
-                code,
-                oom_killed,
-                node_ran_out,
-            } => ended(code, oom_killed, node_ran_out, unhealthy),
+        TaskState::Ready if container == Container::Absent => Action::Prepare,
+        TaskState::Ready if desired == Desired::Ready => Action::Wait,
+        TaskState::Ready => enter(TaskState::Starting, "starting"),
+        TaskState::Starting if container == Container::Created => Action::Start,
+        TaskState::Starting if container == Container::Running => match health {
+            None | Some(HealthStatus::Healthy) => enter(TaskState::Running, "started"),
+            Some(HealthStatus::Starting) => Action::AwaitExit,
+            Some(HealthStatus::Unhealthy) => Action::Stop,
         },
         _ => match container {
             Container::Running if unhealthy => Action::Stop,

@@ -10,11 +10,11 @@ use shoal_transport::{
     dial::{self, Dialer},
 };
 use shoal_types::{text::error_chain, wire::Purpose};
-use tokio::{sync::watch, task::JoinHandle};
+use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 use tracing::{Instrument, info_span, warn};
 
-use super::images;
+use super::{Parts, images};
 
 pub(super) struct LocalManager {
     pub(super) manager: Manager,
@@ -27,36 +27,23 @@ pub(super) struct LocalManager {
 }
 
 impl LocalManager {
-    /// Serves the cluster port, if there is one. A storage failure of the manager is reported to `failure`.
-    pub(super) fn new(
-        manager: Manager,
-        port: Option<ClusterListener>,
-        serve_api: Serve,
-        serve_page: Serve,
-        image_server: PeerServer,
-        failure: watch::Sender<Option<String>>,
-    ) -> Self {
+    /// Serves the cluster port, if there is one. A storage failure of the manager is reported to [`Parts::failure`].
+    pub(super) fn new(manager: Manager, port: Option<ClusterListener>, parts: &Parts) -> Self {
         let stop = CancellationToken::new();
-        let watched = manager.clone();
+        let (watched, failure) = (manager.clone(), parts.failure.clone());
         let mut tasks = vec![tokio::spawn(async move {
             let error = watched.failed().await;
             failure.send_replace(Some(error_chain(&error)));
         })];
         if let Some(port) = port {
-            let handler = handler(
-                manager.clone(),
-                serve_api,
-                serve_page.clone(),
-                image_server.clone(),
-            );
-            let serving = port.run(handler, stop.clone());
+            let serving = port.run(handler(manager.clone(), parts), stop.clone());
             tasks.push(tokio::spawn(serving.instrument(info_span!("cluster_port"))));
         }
         Self {
             manager,
             is_confirmed: true,
-            serve_page,
-            image_server,
+            serve_page: parts.serve_page.clone(),
+            image_server: parts.agent.image_server(),
             stop,
             tasks,
         }
@@ -102,12 +89,9 @@ impl LocalManager {
     }
 }
 
-fn handler(
-    manager: Manager,
-    serve_api: Serve,
-    serve_page: Serve,
-    server: PeerServer,
-) -> Arc<dyn Fn(Incoming) + Send + Sync> {
+fn handler(manager: Manager, parts: &Parts) -> Arc<dyn Fn(Incoming) + Send + Sync> {
+    let (serve_api, serve_page) = (parts.serve_api.clone(), parts.serve_page.clone());
+    let server = parts.agent.image_server();
     Arc::new(move |incoming: Incoming| {
         if let (Purpose::Image, Some(caller)) = (incoming.purpose, incoming.identity) {
             let serving = images::serve(

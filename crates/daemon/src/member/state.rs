@@ -254,16 +254,7 @@ impl Member {
             port = Some(bound.map_err(|source| MemberError::Listen { addr, source })?);
         }
         let manager = Manager::open(config).await?;
-        let (serve_api, failure) = (self.parts.serve_api.clone(), self.parts.failure.clone());
-        let images = self.parts.agent.image_server();
-        Ok(LocalManager::new(
-            manager,
-            port,
-            serve_api,
-            self.parts.serve_page.clone(),
-            images,
-            failure,
-        ))
+        Ok(LocalManager::new(manager, port, &self.parts))
     }
 
     /// Makes an opened manager available to this node's API and agent.

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, fs, path::Path};
 
 use nix::sys::utsname::uname;
-use shoal_engine::{container::apparmor, runtime::LimitSupport};
+use shoal_engine::{container::apparmor, image::mask_credentials, runtime::LimitSupport};
 use shoal_engine_api::NodeInfo;
 use shoal_types::object::NodeDescription;
 
@@ -74,7 +74,7 @@ pub(crate) fn show(info: &mut NodeInfo, config: &Config) {
     info.insecure_registries
         .clone_from(&config.registries.insecure);
     let mirrors = config.registries.mirrors.iter();
-    info.registry_mirrors = mirrors.map(|url| masked(url)).collect();
+    info.registry_mirrors = mirrors.map(|url| mask_credentials(url)).collect();
     info.host_cgroupns = config.containers.host_cgroupns;
 }
 
@@ -121,15 +121,6 @@ fn warnings(limits: LimitSupport) -> Vec<String> {
         .collect()
 }
 
-/// Hides the credentials in a URL.
-fn masked(url: &str) -> String {
-    let Some((before, host)) = url.rsplit_once('@') else {
-        return url.to_owned();
-    };
-    let scheme = before.find("://").map_or("", |at| &before[..at + 3]);
-    format!("{scheme}xxxxx:xxxxx@{host}")
-}
-
 /// Parses os-release(5): `KEY=value` lines with optional quotes.
 fn os_release(text: &str) -> BTreeMap<String, String> {
     let lines = text.lines().filter_map(|line| line.split_once('='));
@@ -150,11 +141,11 @@ mod tests {
     #[test]
     fn credentials_are_masked() {
         assert_eq!(
-            masked("http://me:p@ss@proxy:3128"),
+            mask_credentials("http://me:p@ss@proxy:3128"),
             "http://xxxxx:xxxxx@proxy:3128"
         );
-        assert_eq!(masked("me:pass@proxy"), "xxxxx:xxxxx@proxy");
-        assert_eq!(masked("http://proxy"), "http://proxy");
+        assert_eq!(mask_credentials("me:pass@proxy"), "xxxxx:xxxxx@proxy");
+        assert_eq!(mask_credentials("http://proxy"), "http://proxy");
     }
 
     #[test]

@@ -110,6 +110,7 @@ pub use reference::{HELLO_REFERENCE, ParseReferenceError, Reference};
 pub use registry::{
     ConnectionError, FoundRepository, ManifestError, Manifests, ParseAuthError, Proxies,
     RegistryAuth, RegistryConfig, RegistryConfigError, RegistryError, ResolveError,
+    mask_credentials,
 };
 pub use remote_cache::{BlobSource, CacheError, PackedCache, RemoteCache, Steps};
 pub use remove::{ImageUser, Removal, RemoveError, Removed};

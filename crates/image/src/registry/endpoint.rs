@@ -11,7 +11,7 @@ use super::{
     auth::RegistryAuth,
     client::{self, ClientKind, Trust},
     error::{ConnectionError, RegistryConfigError, RegistryError, shown},
-    proxy::{Proxies, in_range, is_loopback, mask},
+    proxy::{Proxies, in_range, is_loopback, mask_credentials},
 };
 use crate::reference::HUB;
 
@@ -130,8 +130,10 @@ impl Endpoints {
     pub(super) fn new(config: RegistryConfig) -> Result<Self, RegistryConfigError> {
         let mut mirrors = Vec::new();
         for text in &config.mirrors {
-            mirrors
-                .push(parse_mirror(text).ok_or_else(|| RegistryConfigError::Mirror(mask(text)))?);
+            mirrors.push(
+                parse_mirror(text)
+                    .ok_or_else(|| RegistryConfigError::Mirror(mask_credentials(text)))?,
+            );
         }
         for proxy in config.proxies.invalid() {
             tracing::warn!(

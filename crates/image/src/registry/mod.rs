@@ -28,7 +28,7 @@ pub use manifest::ManifestError;
 pub(crate) use manifest::{
     IndexEntry, MANIFEST_MAX, Manifest, OCI_CONFIG, OCI_INDEX, OCI_MANIFEST, build, choose, links,
 };
-pub use proxy::Proxies;
+pub use proxy::{Proxies, mask_credentials};
 pub use search::FoundRepository;
 pub(crate) use session::{Found, Resolved, Session};
 pub(crate) use upload::MountResult;

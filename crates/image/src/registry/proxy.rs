@@ -34,8 +34,8 @@ impl Proxies {
     #[must_use]
     pub fn masked(&self) -> Self {
         Self {
-            http: mask(&self.http),
-            https: mask(&self.https),
+            http: mask_credentials(&self.http),
+            https: mask_credentials(&self.https),
             no_proxy: self.no_proxy.clone(),
         }
     }
@@ -46,7 +46,7 @@ impl Proxies {
             .into_iter()
             .filter(|text| !text.is_empty());
         set.filter(|text| parse(text).is_none())
-            .map(|text| mask(text))
+            .map(|text| mask_credentials(text))
     }
 
     /// Returns the proxy for a request, or `None` for a direct connection.
@@ -58,7 +58,7 @@ impl Proxies {
     pub(crate) fn shown_for(&self, url: &Url) -> Option<String> {
         self.setting_for(url)
             .filter(|text| parse(text).is_some())
-            .map(mask)
+            .map(mask_credentials)
     }
 
     fn setting_for(&self, url: &Url) -> Option<&str> {
@@ -89,7 +89,7 @@ impl fmt::Debug for Proxies {
 }
 
 /// Hides the login in a URL, also in a malformed one.
-pub(super) fn mask(proxy: &str) -> String {
+pub fn mask_credentials(proxy: &str) -> String {
     let Some((before, host)) = proxy.rsplit_once('@') else {
         return proxy.to_owned();
     };

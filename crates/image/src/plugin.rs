@@ -47,7 +47,7 @@ impl ImageStore {
         Box::pin(async move {
             let reference = Reference::parse(reference)?.with_default_tag();
             let found = self.fetch_plugin(&reference, auth).await;
-            found.map_err(|problem| pull_error(&reference, problem))
+            found.map_err(|problem| problem.of(&reference))
         })
     }
 
@@ -105,7 +105,7 @@ impl RemotePlugin {
             for (number, blob) in self.layers.iter().enumerate() {
                 let name = number.to_string();
                 let unpacked = self.layer(blob, directory.join(&name), progress).await;
-                unpacked.map_err(|problem| pull_error(&self.reference, problem))?;
+                unpacked.map_err(|problem| problem.of(&self.reference))?;
                 lower.insert(0, name);
             }
             progress.line(format!("Digest: {}", self.digest));
@@ -148,15 +148,5 @@ impl RemotePlugin {
             .await?;
         progress.item(id, "Pull complete");
         Ok(())
-    }
-}
-
-fn pull_error(reference: &Reference, problem: PullProblem) -> PullError {
-    match problem {
-        PullProblem::Registry(error) => error.into(),
-        source => PullError::Failed {
-            reference: reference.familiar(),
-            source,
-        },
     }
 }

@@ -65,6 +65,16 @@ pub enum PullProblem {
 }
 
 impl PullProblem {
+    pub(crate) fn of(self, reference: &Reference) -> PullError {
+        match self {
+            Self::Registry(error) => error.into(),
+            source => PullError::Failed {
+                reference: reference.familiar(),
+                source,
+            },
+        }
+    }
+
     /// Whether the error is local to this node, so that another endpoint would not help.
     fn is_local(&self) -> bool {
         matches!(
@@ -149,13 +159,8 @@ impl ImageStore {
                 options,
                 progress,
             };
-            pull.run(auth).await.map_err(|problem| match problem {
-                PullProblem::Registry(error) => error.into(),
-                source => PullError::Failed {
-                    reference: pull.shown.clone(),
-                    source,
-                },
-            })
+            let pulled = pull.run(auth).await;
+            pulled.map_err(|problem| problem.of(&pull.reference))
         })
     }
 }

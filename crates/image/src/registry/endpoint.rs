@@ -3,6 +3,7 @@
 use std::{collections::HashMap, net::IpAddr, path::PathBuf, sync::Arc, time::Duration};
 
 use http::Method;
+use ipnet::IpNet;
 use parking_lot::Mutex;
 use percent_encoding::percent_decode_str;
 use reqwest::{Client, Url};
@@ -11,7 +12,7 @@ use super::{
     auth::RegistryAuth,
     client::{self, ClientKind, Trust},
     error::{ConnectionError, RegistryConfigError, RegistryError, shown},
-    proxy::{Proxies, in_range, is_loopback, mask_credentials},
+    proxy::{Proxies, is_loopback, mask_credentials},
 };
 use crate::reference::HUB;
 
@@ -121,7 +122,7 @@ pub(super) struct Endpoints {
     mirrors: Vec<(Url, Option<RegistryAuth>)>,
     pub(super) proxies: Arc<Proxies>,
     insecure_hosts: Vec<String>,
-    insecure_ranges: Vec<(IpAddr, u8)>,
+    insecure_ranges: Vec<IpNet>,
     certs_dir: Option<PathBuf>,
     clients: Mutex<HashMap<(Trust, ClientKind), Client>>,
 }
@@ -157,10 +158,7 @@ impl Endpoints {
                 Some((address, bits)) => {
                     let address: IpAddr = address.parse().map_err(|_| bad())?;
                     let bits: u8 = bits.parse().map_err(|_| bad())?;
-                    if bits > if address.is_ipv4() { 32 } else { 128 } {
-                        return Err(bad());
-                    }
-                    ranges.push((address, bits));
+                    ranges.push(IpNet::new(address, bits).map_err(|_| bad())?);
                 }
             }
         }
@@ -278,11 +276,8 @@ impl Endpoints {
         }
         let given = host.trim_matches(['[', ']']).parse::<IpAddr>().ok();
         let named = addresses.get(host).into_iter().flatten().copied();
-        given.into_iter().chain(named).any(|address| {
-            self.insecure_ranges
-                .iter()
-                .any(|(range, bits)| in_range(address, *range, *bits))
-        })
+        let mut all = given.into_iter().chain(named);
+        all.any(|ip| self.insecure_ranges.iter().any(|net| net.contains(&ip)))
     }
 }
 

@@ -121,7 +121,9 @@ fn covers(entry: &str, host: &str, port: u16) -> bool {
     }
     if let Some((range, bits)) = entry.split_once('/') {
         return match (address(host), address(range), bits.parse()) {
-            (Some(host), Some(range), Ok(bits)) => in_range(host, range, bits),
+            (Some(host), Some(range), Ok(bits)) => {
+                IpNet::new(range, bits).is_ok_and(|net| net.contains(&host))
+            }
             _ => false,
         };
     }
@@ -148,11 +150,6 @@ pub(super) fn is_loopback(host: &str) -> bool {
             .trim_matches(['[', ']'])
             .parse::<IpAddr>()
             .is_ok_and(|address| address.is_loopback())
-}
-
-/// False if `bits` is longer than the address.
-pub(super) fn in_range(address: IpAddr, range: IpAddr, bits: u8) -> bool {
-    IpNet::new(range, bits).is_ok_and(|net| net.contains(&address))
 }
 
 #[cfg(test)]

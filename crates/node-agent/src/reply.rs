@@ -1,6 +1,6 @@
 //! Answers a manager's request for a task's logs, the container API, a usage history, an image or a volume, on a new connection.
 
-use std::{io, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, io, sync::Arc, time::Duration};
 
 use futures_util::StreamExt;
 use shoal_engine::{
@@ -17,7 +17,7 @@ use shoal_transport::{
 use shoal_types::{
     TaskId,
     text::error_chain,
-    wire::{self, History, ImageFetch, LogFrame, Open, Purpose, VolumeFrame},
+    wire::{self, ImageFetch, LogFrame, Open, Purpose, VolumeFrame},
 };
 use tokio::{io::AsyncReadExt as _, time};
 use tracing::debug;
@@ -124,14 +124,19 @@ async fn respond(
         }
         Open::FetchImage(request) => fetch_image(&context.images, stream, &request).await?,
         Open::History { containers, period } => {
-            send_history(stream, &engine.history(&containers, period)).await?;
+            send_answer(stream, &engine.history(&containers, period)).await?;
         }
-        Open::Traffic => send_traffic(stream, requests).await?,
-        Open::VolumeUsage(names) => send_volume_usage(engine, stream, names).await?,
+        Open::Traffic => send_answer(stream, &requests.totals().await).await?,
+        Open::VolumeUsage(names) => send_answer(stream, &volume_usage(engine, names).await).await?,
         Open::PurgeStack(request) => Box::pin(purge::serve(context, &request, stream)).await,
-        Open::Observe(request) => Box::pin(observe::serve(context, &request, stream)).await,
+        Open::Observe(request) => {
+            let found = Box::pin(observe::report(context, &request)).await;
+            send_answer(stream, &found).await?;
+        }
         Open::Capture(request) => Box::pin(capture::serve(engine, &request, stream)).await,
-        Open::CopySizes(sources) => capture::serve_sizes(engine, sources, stream).await,
+        Open::CopySizes(sources) => {
+            send_answer(stream, &capture::sizes(engine, sources).await?).await?;
+        }
         Open::Recovery => recovery::serve(engine, &context.images, stream).await,
         Open::Containers => serve(stream),
     }
@@ -145,43 +150,23 @@ async fn dial_back(dialer: &Dialer, ticket: u64) -> Result<Stream, ReplyError> {
     Ok(stream.map_err(|_elapsed| ReplyError::Timeout)??)
 }
 
-async fn send_history(stream: Stream, history: &History) -> Result<(), ReplyError> {
-    let (mut to_manager, mut from_manager) = session::open::<History, History, _>(stream);
-    to_manager.send(history).await?;
+/// Sends the only message of a reply, and waits for the manager to close the stream.
+async fn send_answer<T: serde::Serialize>(stream: Stream, answer: &T) -> Result<(), SendError> {
+    let (mut to_manager, mut from_manager) = session::open::<T, (), _>(stream);
+    to_manager.send(answer).await?;
     // Closing first could discard the answer.
     let _closed = time::timeout(DIAL_TIMEOUT, from_manager.receive()).await;
     Ok(())
 }
 
-async fn send_traffic(stream: Stream, requests: &Traffic) -> Result<(), ReplyError> {
-    let (mut to_manager, mut from_manager) =
-        session::open::<wire::TrafficTotals, wire::TrafficTotals, _>(stream);
-    to_manager.send(&requests.totals().await).await?;
-    // Closing first could discard the answer.
-    let _closed = time::timeout(DIAL_TIMEOUT, from_manager.receive()).await;
-    Ok(())
-}
-
-async fn send_volume_usage(
-    engine: &Engine,
-    stream: Stream,
-    names: Vec<String>,
-) -> Result<(), ReplyError> {
-    type Sizes = std::collections::BTreeMap<String, wire::VolumeUsage>;
-
-    let (mut to_manager, mut from_manager) = session::open::<Sizes, Sizes, _>(stream);
-
-    let mut sizes = Sizes::new();
+async fn volume_usage(engine: &Engine, names: Vec<String>) -> BTreeMap<String, wire::VolumeUsage> {
+    let mut sizes = BTreeMap::new();
     for name in names {
         if let Ok(usage) = engine.volume_usage(&name).await {
             sizes.insert(name, usage);
         }
     }
-
-    to_manager.send(&sizes).await?;
-    // Closing first could discard the answer.
-    let _closed = time::timeout(DIAL_TIMEOUT, from_manager.receive()).await;
-    Ok(())
+    sizes
 }
 
 /// Fetches an image for a volume move, and reports the result. The manager cancels the fetch by closing the stream.

@@ -2,6 +2,7 @@
 
 use std::{
     collections::BTreeMap,
+    io,
     pin::pin,
     sync::{Arc, Weak},
     time::Duration,
@@ -70,9 +71,8 @@ pub(crate) fn cancel_fork(stack: &str) -> bool {
     own().count() == 0
 }
 
-/// Tells the leader how much space the copies of `sources` need.
-pub(crate) async fn serve_sizes(engine: &Engine, sources: Vec<String>, stream: Stream) {
-    let (mut answers, mut orders) = session::open::<CopySizes, Proceed, _>(stream);
+/// Returns how much space the copies of `sources` need.
+pub(crate) async fn sizes(engine: &Engine, sources: Vec<String>) -> io::Result<CopySizes> {
     let volumes = engine.volumes().clone();
     let measured = tokio::task::spawn_blocking(move || {
         let size = |source: &String| {
@@ -95,13 +95,7 @@ pub(crate) async fn serve_sizes(engine: &Engine, sources: Vec<String>, stream: S
             spare: volumes.room_for_copies(),
         }
     });
-
-    if let Ok(sizes) = measured.await
-        && answers.send(&sizes).await.is_ok()
-    {
-        // Closing first could discard the answer.
-        let _closed = timeout(CLOSE_TIMEOUT, orders.receive()).await;
-    }
+    Ok(measured.await?)
 }
 
 /// Fails if a symbolic link leads from the host path `source` into another one. The services would

@@ -13,7 +13,6 @@ use shoal_engine::{
     runtime::{Changes, Phase, StorageDriver},
     sockets,
 };
-use shoal_transport::{session, stream::Stream};
 use shoal_types::{
     TaskId,
     behavior::{Behavior, FIRST_EPHEMERAL_PORT, ImageTraits, Probe},
@@ -28,10 +27,9 @@ const CONCURRENCY: usize = 16;
 
 /// A network file system may not answer.
 const FILES_TIMEOUT: Duration = Duration::from_secs(5);
-const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Answers [`Open::Observe`](shoal_types::wire::Open::Observe). Tasks that cannot be observed are left out.
-pub(crate) async fn serve(context: &WorkerContext, request: &str, stream: Stream) {
+pub(crate) async fn report(context: &WorkerContext, request: &str) -> String {
     let probes: BTreeMap<TaskId, Probe> = serde_json::from_str(request).unwrap_or_default();
     let (set, _) = context.newest();
 
@@ -46,16 +44,7 @@ pub(crate) async fn serve(context: &WorkerContext, request: &str, stream: Stream
         .collect()
         .await;
     let found: BTreeMap<_, _> = found.into_iter().flatten().collect();
-
-    let (mut to_manager, mut from_manager) = session::open::<String, String, _>(stream);
-    if to_manager
-        .send(&serde_json::json!(found).to_string())
-        .await
-        .is_ok()
-    {
-        // Closing first could discard the answer.
-        let _closed = timeout(CLOSE_TIMEOUT, from_manager.receive()).await;
-    }
+    serde_json::json!(found).to_string()
 }
 
 async fn observe(context: &WorkerContext, task: &Task, probe: &Probe) -> Option<Behavior> {

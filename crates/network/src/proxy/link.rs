@@ -8,10 +8,7 @@ use std::{
     os::fd::AsFd,
 };
 
-use nix::{
-    errno::Errno,
-    sys::socket::{Backlog, listen, setsockopt, sockopt::Ipv6RecvPacketInfo},
-};
+use nix::sys::socket::{Backlog, listen, setsockopt, sockopt::Ipv6RecvPacketInfo};
 
 use super::{
     address::{PORT, ProxyAddresses},
@@ -19,10 +16,11 @@ use super::{
 };
 use crate::{
     config::NetworkConfig,
+    endpoint::LOOPBACK,
     ipv6::LEAST_MTU,
     netlink::{
         Batch, KernelError, Net, Socket,
-        link::{Link, Mac},
+        link::Mac,
         route::{Route, RouteKind, TABLE_LOCAL},
     },
     sys,
@@ -34,8 +32,6 @@ const HOST_MAC: Mac = [0x02, 0x53, 0x48, 0x50, 0, 1];
 const PROXY_MAC: Mac = [0x02, 0x53, 0x48, 0x50, 0, 2];
 /// Both ends use this next hop, with a permanent neighbour entry for the other end.
 const NEXT_HOP: Ipv6Addr = Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0, 0x64);
-/// The index of the loopback interface in every namespace.
-const LOOPBACK: u32 = 1;
 
 #[derive(Debug)]
 pub(super) struct ProxyLink {
@@ -82,7 +78,7 @@ impl ProxyLink {
         batch.add_veth(near, far, namespace.as_fd(), mtu.max(LEAST_MTU));
         host.apply(batch)?;
 
-        let index = find(&mut inside, INSIDE)?.index;
+        let index = inside.existing_link(INSIDE)?.index;
         let mut batch = Batch::default();
         batch.link_up(LOOPBACK, true);
         batch.no_generated_addresses(index);
@@ -103,7 +99,7 @@ impl ProxyLink {
 
     /// Configures the host's end. This is idempotent.
     pub(super) fn configure(&self, host: &mut Socket) -> Result<(), KernelError> {
-        let index = find(host, &self.name)?.index;
+        let index = host.existing_link(&self.name)?.index;
         let mut batch = Batch::default();
         batch.no_generated_addresses(index);
         batch.link_up(index, true);
@@ -115,11 +111,6 @@ impl ProxyLink {
         host.apply(batch)?;
         host.settle(index)
     }
-}
-
-fn find(socket: &mut Socket, name: &str) -> Result<Link, KernelError> {
-    let missing = || KernelError::new(format!("interface {name}"), &Errno::ENODEV.into());
-    socket.link(name)?.ok_or_else(missing)
 }
 
 /// Opens the listening sockets in the calling thread's namespace.

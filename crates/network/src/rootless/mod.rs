@@ -31,14 +31,12 @@ pub use self::{
     link::{start_forwarder, stop_forwarder},
 };
 use crate::{
+    endpoint::LOOPBACK,
     model::Protocol,
     netlink::{Batch, Socket},
     reserved::{HostPort, bind_port},
     sys,
 };
-
-/// The index of the loopback interface.
-const LOOPBACK: u32 = 1;
 
 /// The queue of the thread that is in the host's network namespace.
 static HOST: OnceLock<mpsc::Sender<Box<dyn FnOnce() + Send>>> = OnceLock::new();

@@ -16,20 +16,20 @@ pub(crate) mod reg {
     pub(crate) const R5: u32 = 13;
 }
 
-const NF_DROP: u32 = 0;
+pub(super) const NF_DROP: u32 = 0;
 const NF_ACCEPT: u32 = 1;
 const NFT_GOTO: u32 = (-4_i32).cast_unsigned();
 
 const LINK_HEADER: u32 = 0;
-const NETWORK_HEADER: u32 = 1;
-const TRANSPORT_HEADER: u32 = 2;
+pub(super) const NETWORK_HEADER: u32 = 1;
+pub(super) const TRANSPORT_HEADER: u32 = 2;
 /// `NFT_META`_* keys.
 const META_MARK: u32 = 3;
 const META_IIF: u32 = 4;
-const META_IIFNAME: u32 = 6;
+pub(super) const META_IIFNAME: u32 = 6;
 const META_OIFNAME: u32 = 7;
-const META_NFPROTO: u32 = 15;
-const META_L4PROTO: u32 = 16;
+pub(super) const META_NFPROTO: u32 = 15;
+pub(super) const META_L4PROTO: u32 = 16;
 const META_IIFGROUP: u32 = 21;
 /// `NFT_CT`_* keys.
 const CT_STATE: u32 = 0;
@@ -56,8 +56,8 @@ const FIB_F_DADDR: u32 = 2;
 const FIB_F_IIF: u32 = 8;
 const RTN_LOCAL: u32 = 2;
 /// `NFT_CMP`_* operators.
-const EQUAL: u32 = 0;
-const UNEQUAL: u32 = 1;
+pub(super) const EQUAL: u32 = 0;
+pub(super) const UNEQUAL: u32 = 1;
 const NFT_PAYLOAD_CSUM_INET: u32 = 1;
 const NFT_SOCKET_TRANSPARENT: u32 = 0;
 const NFT_LOOKUP_F_INV: u32 = 1;

@@ -5,14 +5,13 @@ use netlink_packet_core::{NLM_F_ACK, NLM_F_APPEND, NLM_F_CREATE};
 use super::{
     DELRULE, Expr, GETCHAIN, GETRULE, Hook, NEWCHAIN, NEWRULE, NFNL_MSG_BATCH_BEGIN,
     NFNL_MSG_BATCH_END, NFNL_SUBSYS_NFTABLES, NFPROTO_INET, NFPROTO_IPV4, NFPROTO_IPV6, Summary,
-    comment, comment_in, family,
+    comment, comment_in, expr::NF_DROP, family,
 };
 use crate::netlink::{Attrs, Batch, KernelError, Received, Socket};
 
 const FIXED: usize = 4;
 /// The families of tables that see forwarded packets.
 const FAMILIES: [u8; 3] = [NFPROTO_IPV4, NFPROTO_IPV6, NFPROTO_INET];
-const NF_DROP: u32 = 0;
 
 /// Identifies a chain in any table.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, derive_more::Display)]

@@ -4,21 +4,19 @@ use std::{net::Ipv4Addr, ops::RangeInclusive};
 
 use shoal_types::spec::Ipv4Net;
 
-use super::NFPROTO_IPV6;
+use super::{
+    NFPROTO_IPV6,
+    expr::{
+        EQUAL, META_IIFNAME, META_L4PROTO, META_NFPROTO, NETWORK_HEADER, NF_DROP, TRANSPORT_HEADER,
+        UNEQUAL,
+    },
+};
 use crate::netlink::Attrs;
 
-const NETWORK_HEADER: u32 = 1;
-const TRANSPORT_HEADER: u32 = 2;
 const PORT_OFFSET: u32 = 2;
 const PROTOCOL_OFFSET: u32 = 9;
 const SOURCE_OFFSET: u32 = 12;
 const DESTINATION_OFFSET: u32 = 16;
-const META_IIFNAME: u32 = 6;
-const META_NFPROTO: u32 = 15;
-const META_L4PROTO: u32 = 16;
-const EQUAL: u32 = 0;
-const UNEQUAL: u32 = 1;
-const NF_DROP: u32 = 0;
 /// The start of iptables' `tcp` and `udp` matches if they allow all ports and test no flags.
 const ALL_PORTS: [u8; 12] = [0, 0, 255, 255, 0, 0, 255, 255, 0, 0, 0, 0];
 

@@ -8,10 +8,7 @@ use std::{
     time::Duration,
 };
 
-use shoal_transport::{
-    cluster::{self, ConnectError},
-    token::JoinToken,
-};
+use shoal_transport::{cluster, token::JoinToken};
 use shoal_types::{
     nat::{NatCheck, Reach, Translation},
     wire::Purpose,
@@ -47,11 +44,8 @@ pub(super) async fn check(
         return Ok(Reach::Direct);
     }
 
-    let stream = match cluster::connect_by_token(addr, token.digest, Purpose::NatCheck).await {
-        // The manager runs an older release.
-        Err(ConnectError::Refused { .. }) => return Ok(Reach::Direct),
-        connected => connected?.0,
-    };
+    let connected = cluster::connect_by_token(addr, token.digest, Purpose::NatCheck);
+    let stream = connected.await?.0;
     let request = NatCheck {
         secret: token.secret,
         local,

@@ -15,7 +15,7 @@ use std::{
 use parking_lot::Mutex;
 use serde_json::{Map, Value};
 use sha2::{Digest, Sha256};
-use shoal_engine::on_disk;
+use shoal_engine::{boot_id, on_disk};
 use shoal_fs::Durability;
 use shoal_transport::codec;
 use shoal_types::{
@@ -72,14 +72,14 @@ impl Saved {
 
     /// Whether the state was written since the last boot.
     pub(crate) fn is_of_this_boot(&self) -> bool {
-        fs::read_to_string(&self.boot).is_ok_and(|boot| boot == boot_id())
+        fs::read_to_string(&self.boot).is_ok_and(|boot| boot.trim() == boot_id())
     }
 
     pub(crate) fn store_boot(&self) -> Result<(), SaveError> {
         let mut options = fs::File::options();
         options.write(true).create(true).truncate(true).mode(0o600);
         let file = options.open(&self.boot);
-        file.and_then(|mut file| file.write_all(boot_id().as_bytes()))
+        file.and_then(|mut file| writeln!(file, "{}", boot_id()))
             .map_err(|source| SaveError::Write(self.boot.clone(), source))
     }
 
@@ -267,12 +267,6 @@ impl Saved {
             _ => Ok(()),
         }
     }
-}
-
-/// The kernel's boot id (random(4)).
-fn boot_id() -> String {
-    let id = fs::read_to_string("/proc/sys/kernel/random/boot_id");
-    id.unwrap_or_default()
 }
 
 #[cfg(test)]

@@ -79,7 +79,7 @@ fn to(set: &'static str) -> Vec<Expr> {
     vec![Expr::Outgoing(reg::R0), Expr::In(set)]
 }
 
-fn loopback() -> Net {
+pub(super) fn loopback() -> Net {
     Net {
         addr: Ipv4Addr::new(127, 0, 0, 0).into(),
         prefix: 8,

@@ -74,10 +74,7 @@ pub(crate) fn table(config: &NetworkConfig) -> Table {
     use Field::{Address, Address6, Port, Protocol};
     let uplinks = config.uplink_prefix();
     let pool = config.uplink_pool;
-    let loopback = Net {
-        addr: Ipv4Addr::new(127, 0, 0, 0).into(),
-        prefix: 8,
-    };
+    let loopback = super::bridge::loopback();
     let from = |version: &Expr, to_uplinks: bool, net| {
         let to_uplinks = to_uplinks.then(|| Expr::ToPrefix(uplinks.clone()));
         let mut rule = vec![version.clone()];

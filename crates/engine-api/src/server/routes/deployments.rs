@@ -172,11 +172,12 @@ pub(crate) async fn acquire(
     check_text("User", &spec.user)?;
 
     let id = LeaseId::from_random(rand::random());
-    let state = backend.manager()?.basis().await?;
+    let manager = backend.manager()?;
+    let state = manager.basis().await?;
     super::holds::check_client(&state, &headers, &spec.name)?;
     let requester = caller
         .followed()
-        .and_then(|stack| backend.manager().ok()?.follow_requester(stack));
+        .and_then(|stack| manager.follow_requester(stack));
     let request = LeaseRequest::Acquire(Acquisition {
         action: spec.action,
         is_admin: caller.is_admin(),
@@ -190,7 +191,7 @@ pub(crate) async fn acquire(
         restore: Some(spec.restore).filter(|id| !id.is_empty()),
         entry: spec.details.map(deployment_history::entry).map(Box::new),
     });
-    backend.manager()?.change_lease(id, request).await?;
+    manager.change_lease(id, request).await?;
     let id = id.to_string();
     Ok((StatusCode::CREATED, Json(wire::Created { id })))
 }

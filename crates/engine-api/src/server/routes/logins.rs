@@ -38,7 +38,8 @@ pub(crate) async fn create(
     backend: Backend,
     caller: Caller,
 ) -> ApiResult<Json<wire::LoginCreated>> {
-    let state = backend.manager()?.basis().await?;
+    let manager = backend.manager()?;
+    let state = manager.basis().await?;
     // A login raises the cluster's feature level, which is an administrator's decision.
     let (Some(id), Some(_)) = (caller.token_id(), state.page_route()) else {
         return Err(ApiError::bad_request(
@@ -53,8 +54,7 @@ pub(crate) async fn create(
         digest: text.digest(),
         expires_at: caller.expires_at().map_or(longest, |end| end.min(longest)),
     };
-    backend
-        .manager()?
+    manager
         .update_token(id, &|token| {
             if !caller.has_text_of(token) {
                 return Err(ControlError::Precondition {

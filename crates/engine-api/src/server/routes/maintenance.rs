@@ -46,7 +46,7 @@ pub(crate) async fn start(
         .iter()
         .flat_map(|service| gaps(&state, service, &body))
         .collect();
-    Box::pin(backend.manager()?.set_maintenance(&stack, Some(&body))).await?;
+    Box::pin(manager.set_maintenance(&stack, Some(&body))).await?;
     confirm(&manager, changed).await
 }
 
@@ -60,7 +60,7 @@ pub(crate) async fn end(
     let state = manager.state().await?;
     let changed = describe(&state, &stack)?;
 
-    Box::pin(backend.manager()?.set_maintenance(&stack, None)).await?;
+    Box::pin(manager.set_maintenance(&stack, None)).await?;
     confirm(&manager, changed).await
 }
 

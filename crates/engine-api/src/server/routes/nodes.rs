@@ -37,10 +37,11 @@ pub(crate) async fn inspect(
     backend: Backend,
     Path(id): Path<String>,
 ) -> ApiResult<Json<wire::Node>> {
-    let state = backend.manager()?.state().await?;
+    let manager = backend.manager()?;
+    let state = manager.state().await?;
     let node = find::node(&state, &id)?;
     let shown = convert::node(node, &backend.managed_swarm()?);
-    let usage = backend.manager()?.usage();
+    let usage = manager.usage();
     Ok(Json(with_sickness(shown, usage.sickness(node))))
 }
 

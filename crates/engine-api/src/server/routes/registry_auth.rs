@@ -64,7 +64,7 @@ pub(super) async fn set(
         });
         match place {
             Some((stack, registry)) => {
-                Box::pin(backend.manager()?.set_login(stack, &registry, Some(&auth))).await?;
+                Box::pin(manager.set_login(stack, &registry, Some(&auth))).await?;
             }
             None => drop(manager.set_registry_auth(service.id, version, auth).await?),
         }

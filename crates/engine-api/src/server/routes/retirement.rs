@@ -128,7 +128,7 @@ pub(crate) async fn step(
     let is_released = steps.iter().all(|(action, _)| *action != Action::Release);
     let (state, (inventory, losses)) =
         if !is_released && (is_dry || matches!(steps[0].0, Action::Set(_) | Action::Release)) {
-            let found = inspect(&backend, &state, node).await?;
+            let found = inspect(&backend, &control, &state, node).await?;
             (control.state().await?, found)
         } else {
             (state.clone(), (None, Vec::new()))
@@ -198,11 +198,12 @@ fn ended(state: &State, reference: &str) -> Option<wire::RetirePlan> {
 /// Returns what the node has, and the losses that only a test reveals.
 async fn inspect(
     backend: &Backend,
+    control: &Control,
     state: &State,
     node: &Node,
 ) -> ApiResult<(Option<Inventory>, Vec<String>)> {
     let mut losses = Vec::new();
-    let backups = Backups::new(backend.manager()?);
+    let backups = Backups::new(control.clone());
     if let Some(path) = backups.unshared_directory(node.id).await {
         losses.push(format!("the backups are in {path}, which another node cannot use. Share that directory with all nodes, or change the target"));
     }
@@ -229,17 +230,17 @@ async fn inspect(
             losses.push(format!("image {name} is on no other node and came from no registry, but a service or its rollback needs it. Copy it to the other nodes with \"shoal save\" and \"shoal load\""));
         }
     }
-    losses.extend(lasting_snapshots(backend, state, node).await?);
+    losses.extend(lasting_snapshots(control, state, node).await?);
     Ok((Some(inventory(usage)), losses))
 }
 
 /// Describes the snapshots on `node` that only a user may delete. They do not move with a volume.
 async fn lasting_snapshots(
-    backend: &Backend,
+    control: &Control,
     state: &State,
     node: &Node,
 ) -> ApiResult<Vec<String>> {
-    let (control, mut losses) = (backend.manager()?, Vec::new());
+    let mut losses = Vec::new();
     let copies = node.description.extensions.volumes.keys();
     let protected = state
         .volumes()

@@ -48,12 +48,12 @@ pub(crate) async fn inspect(
     backend: Backend,
     Path(name): Path<String>,
 ) -> ApiResult<Json<wire::SwarmVolume>> {
-    let state = backend.manager()?.state().await?;
+    let manager = backend.manager()?;
+    let state = manager.state().await?;
     if state.volume(&name).is_none() && state.volume_copies(&name).next().is_none() {
         return Err(ApiError::not_found("volume", &name));
     }
-    let usage = backend.manager()?.usage();
-    Ok(Json(VolumeFacts::new(&state, &usage).show(&name)))
+    Ok(Json(VolumeFacts::new(&state, &manager.usage()).show(&name)))
 }
 
 /// Starts a move, and returns without waiting for it.
@@ -97,7 +97,7 @@ pub(crate) async fn gather(
     let merges = if query.flag("dryRun") {
         plan_merge(&state, &name).map_err(|error| ApiError::bad_request(error.to_string()))?
     } else {
-        Box::pin(backend.manager()?.gather_volume(&name)).await?
+        Box::pin(manager.gather_volume(&name)).await?
     };
     let plans = merges.into_iter().map(|merge| wire::VolumeMergePlan {
         name: merge.name,

@@ -237,15 +237,15 @@ pub(crate) async fn add(
     query: Query,
     Json(asked): Json<wire::MemberSpec>,
 ) -> ApiResult<Json<wire::MemberChange>> {
-    let state = backend.manager()?.basis().await?;
+    let manager = backend.manager()?;
+    let state = manager.basis().await?;
     let (name, member, effects) = addition(
         &state,
         &asked,
         tokens::creator(&state, &caller, query.text("user"))?,
     )?;
 
-    backend
-        .manager()?
+    manager
         .update_team(&|own| team::add(own, &name, &member, query.flag("replace")))
         .await?;
     Ok(Json(effects))

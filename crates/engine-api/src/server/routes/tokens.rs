@@ -180,8 +180,7 @@ pub(crate) async fn remove(backend: Backend, Path(id): Path<String>) -> ApiResul
     let state = manager.basis().await?;
     let token = find::named::<kind::Token>(&state, &id)?.clone();
     if token.extensions.person.is_some() {
-        backend
-            .manager()?
+        manager
             .update_token(token.id, &|own| {
                 own.extensions.logins.clear();
                 Ok(())

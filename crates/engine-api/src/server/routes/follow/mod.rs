@@ -37,9 +37,10 @@ pub(crate) async fn status(
     if !caller.sees_stack(Some(&stack)) {
         return Err(ApiError::not_found("stack", &stack));
     }
-    let mut status = show(&backend.manager()?, &stack).await?;
+    let control = backend.manager()?;
+    let mut status = show(&control, &stack).await?;
 
-    let state = backend.manager()?.local_state();
+    let state = control.local_state();
     status.logins = follow::of(&state, &stack)
         .iter()
         .flat_map(|own| own.logins.keys())

@@ -29,6 +29,17 @@ use crate::{
 /// The rows of one page, and the number of rows before paging.
 type Page<T> = (Vec<T>, u64);
 
+/// Selects a page by the rows' `keys` and searchable `text`, and renders its rows.
+fn paged<'a, T>(
+    paging: &Paging,
+    keys: impl IntoIterator<Item = SortKey<'a>>,
+    text: &dyn Fn(usize) -> String,
+    row: impl Fn(usize) -> T,
+) -> Page<T> {
+    let (page, total) = paging.select(&keys.into_iter().collect::<Vec<_>>(), text);
+    (page.into_iter().map(row).collect(), total)
+}
+
 pub(super) fn overview(
     scope: &Scope<'_>,
     tables: &[OverviewTable],
@@ -141,13 +152,8 @@ fn problems(scope: &Scope<'_>, paging: &Paging) -> Page<wire::Problem> {
         let message = redact::error(scope.selection.caller, &all[index].message);
         format!("{} {message}", all[index].key())
     };
-    let (page, total) = paging.select(&keys.collect::<Vec<_>>(), &text);
-    (
-        page.into_iter()
-            .map(|index| problem(scope.selection.caller, all[index]))
-            .collect(),
-        total,
-    )
+    let row = |index: usize| problem(scope.selection.caller, all[index]);
+    paged(paging, keys, &text, row)
 }
 
 fn stacks(scope: &Scope<'_>, paging: &Paging) -> Page<wire::StackRow> {
@@ -212,13 +218,8 @@ fn stacks(scope: &Scope<'_>, paging: &Paging) -> Page<wire::StackRow> {
         used: row.used,
         time: row.updated_at.0.unwrap_or_default(),
     });
-    let (page, total) = paging.select(&keys.collect::<Vec<_>>(), &|index| {
-        projects::searchable(scope, &all[index].name)
-    });
-    (
-        page.into_iter().map(|index| all[index].clone()).collect(),
-        total,
-    )
+    let text = |index: usize| projects::searchable(scope, &all[index].name);
+    paged(paging, keys, &text, |index| all[index].clone())
 }
 
 fn services(scope: &Scope<'_>, paging: &Paging, only_scheduled: bool) -> Page<wire::ServiceRow> {
@@ -242,13 +243,7 @@ fn services(scope: &Scope<'_>, paging: &Paging, only_scheduled: bool) -> Page<wi
             without_digest(&spec.task.container.image)
         )
     };
-    let (page, total) = paging.select(&keys.collect::<Vec<_>>(), &text);
-    (
-        page.into_iter()
-            .map(|index| service_row(scope, all[index]))
-            .collect(),
-        total,
-    )
+    paged(paging, keys, &text, |index| service_row(scope, all[index]))
 }
 
 fn tasks(scope: &Scope<'_>, paging: &Paging) -> Page<wire::TaskRow> {
@@ -272,8 +267,7 @@ fn tasks(scope: &Scope<'_>, paging: &Paging) -> Page<wire::TaskRow> {
         let row = row(index);
         [row.name, row.id, row.node, row.state.to_string(), row.error].join(" ")
     };
-    let (page, total) = paging.select(&keys.collect::<Vec<_>>(), &text);
-    (page.into_iter().map(row).collect(), total)
+    paged(paging, keys, &text, row)
 }
 
 fn nodes(scope: &Scope<'_>, paging: &Paging) -> Page<wire::NodeRow> {
@@ -301,11 +295,7 @@ fn nodes(scope: &Scope<'_>, paging: &Paging) -> Page<wire::NodeRow> {
         ]
         .join(" ")
     };
-    let (page, total) = paging.select(&keys.collect::<Vec<_>>(), &text);
-    (
-        page.into_iter().map(|index| all[index].clone()).collect(),
-        total,
-    )
+    paged(paging, keys, &text, |index| all[index].clone())
 }
 
 fn routes(scope: &Scope<'_>, paging: &Paging) -> Page<wire::Route> {
@@ -322,14 +312,13 @@ fn routes(scope: &Scope<'_>, paging: &Paging) -> Page<wire::Route> {
         }
     }
     let text = |index: usize| format!("{} {}", all[index].1.url(), all[index].0.spec.name);
-    let (page, total) = paging.select(&keys, &text);
     let certificates = route_status::OwnCertificates::of(scope.state);
     let row = |index: usize| {
         let (service, route) = all[index];
         let shown = route_status::route(scope.state, &certificates, service, route, now());
         redact::route(scope.selection.caller, shown)
     };
-    (page.into_iter().map(row).collect(), total)
+    paged(paging, keys, &text, row)
 }
 
 fn service_names<'a>(scope: &Scope<'a>) -> BTreeSet<&'a str> {
@@ -380,7 +369,7 @@ fn volumes(scope: &Scope<'_>, paging: &Paging) -> Page<wire::SwarmVolume> {
         name: (name, 0),
         ..SortKey::default()
     });
-    let (page, total) = paging.select(&keys.collect::<Vec<_>>(), &|index| all[index].to_owned());
+    let text = |index: usize| all[index].to_owned();
     let selected = service_names(scope);
     let facts = VolumeFacts::new(scope.state, scope.usage);
     let row = |index: usize| {
@@ -390,7 +379,7 @@ fn volumes(scope: &Scope<'_>, paging: &Paging) -> Page<wire::SwarmVolume> {
             .retain(|name| !scope.is_narrowed || selected.contains(name.as_str()));
         volume
     };
-    (page.into_iter().map(row).collect(), total)
+    paged(paging, keys, &text, row)
 }
 
 fn runs(scope: &Scope<'_>, paging: &Paging) -> Page<wire::RunRow> {
@@ -418,9 +407,5 @@ fn runs(scope: &Scope<'_>, paging: &Paging) -> Page<wire::RunRow> {
         }
     }
     let text = |index: usize| format!("{} {}", all[index].service, all[index].run.state);
-    let (page, total) = paging.select(&keys, &text);
-    (
-        page.into_iter().map(|index| all[index].clone()).collect(),
-        total,
-    )
+    paged(paging, keys, &text, |index| all[index].clone())
 }

@@ -1,8 +1,7 @@
-//! Handlers that list, inspect, create, update and remove named objects of any kind.
+//! Handlers that list, inspect, create, update and remove secrets and configs.
 
 use axum::extract::Path;
 use http::StatusCode;
-use serde::{Serialize, de::DeserializeOwned};
 use shoal_manager::{ControlError, State};
 use shoal_types::{
     Id,
@@ -25,32 +24,26 @@ use crate::{
 
 /// The API's representation of a kind of named object.
 pub(crate) trait Resource: NamedKind {
-    /// The body of a create or update request.
-    type Spec: DeserializeOwned + Send;
-    /// The response to an inspect request, and an item of a list.
-    type Inspect: Serialize;
     /// The filters that a list accepts, out of `names`, `name`, `id` and `label`.
     const FILTERS: &'static [&'static str];
 
-    fn create(id: Id<Self>, spec: Self::Spec) -> ApiResult<Named<Self>>;
+    fn create(id: Id<Self>, spec: wire::SecretSpec) -> ApiResult<Named<Self>>;
     /// Returns the updated object. If it has another id, it replaces `old`. `replace` is the request's parameter of that
     /// name.
-    fn update(old: &Named<Self>, spec: Self::Spec, replace: bool) -> ApiResult<Named<Self>>;
-    fn inspect(object: &Named<Self>) -> Self::Inspect;
+    fn update(old: &Named<Self>, spec: wire::SecretSpec, replace: bool) -> ApiResult<Named<Self>>;
+    fn inspect(object: &Named<Self>) -> wire::Secret;
     /// Checks an object before it is created or updated.
     fn admit(object: &Named<Self>) -> ApiResult<()>;
 
     /// Returns the object as `caller` may see it, or `None` if it is hidden from the caller.
-    fn inspect_as(object: &Named<Self>, caller: &Caller) -> Option<Self::Inspect> {
-        caller.sees(&object.labels).then(|| Self::inspect(object))
-    }
+    fn inspect_as(object: &Named<Self>, caller: &Caller) -> Option<wire::Secret>;
 }
 
 pub(crate) async fn list<K: Resource>(
     backend: Backend,
     caller: Caller,
     query: Query,
-) -> ApiResult<Json<Vec<K::Inspect>>> {
+) -> ApiResult<Json<Vec<wire::Secret>>> {
     let manager = backend.manager()?;
     let filters = query.filters(K::FILTERS)?;
     let state = manager.state().await?;
@@ -63,7 +56,7 @@ pub(super) fn select<'a, K: Resource>(
     objects: impl Iterator<Item = &'a Named<K>>,
     filters: &Filters,
     caller: &Caller,
-) -> Vec<K::Inspect> {
+) -> Vec<wire::Secret> {
     // `stack rm` must not find the variables, which may be the only key to the volumes it keeps.
     let lists_variables = !filters.get("name").is_empty();
     let objects = objects.filter(|object| {
@@ -82,7 +75,7 @@ pub(crate) async fn inspect<K: Resource>(
     backend: Backend,
     caller: Caller,
     Path(id): Path<String>,
-) -> ApiResult<Json<K::Inspect>> {
+) -> ApiResult<Json<wire::Secret>> {
     let state = backend.manager()?.state().await?;
     let shown = K::inspect_as(find::named::<K>(&state, &id)?, &caller);
     Ok(Json(shown.ok_or_else(|| {
@@ -93,7 +86,7 @@ pub(crate) async fn inspect<K: Resource>(
 pub(crate) async fn create<K: Resource>(
     backend: Backend,
     caller: Caller,
-    Json(spec): Json<K::Spec>,
+    Json(spec): Json<wire::SecretSpec>,
 ) -> ApiResult<(StatusCode, Json<wire::Created>)> {
     let manager = backend.manager()?;
     let object = new_object::<K>(&manager.local_state(), &caller, spec)?;
@@ -106,7 +99,7 @@ pub(crate) async fn create<K: Resource>(
 pub(super) fn new_object<K: Resource>(
     state: &State,
     caller: &Caller,
-    spec: K::Spec,
+    spec: wire::SecretSpec,
 ) -> ApiResult<AnyNamed> {
     let object = K::create(Id::from_random(rand::random()), spec)?;
     if let Some(confinement) = caller.confinement() {
@@ -128,7 +121,7 @@ pub(crate) async fn update<K: Resource>(
     caller: Caller,
     Path(id): Path<String>,
     query: Query,
-    Json(spec): Json<K::Spec>,
+    Json(spec): Json<wire::SecretSpec>,
 ) -> ApiResult<()> {
     let manager = backend.manager()?;
     let version = query.version(K::KIND.as_str())?;

@@ -36,8 +36,6 @@ impl FileKind for kind::Secret {}
 impl FileKind for kind::Config {}
 
 impl<K: FileKind> Resource for K {
-    type Spec = wire::SecretSpec;
-    type Inspect = wire::Secret;
     const FILTERS: &'static [&'static str] = if K::IS_SECRET {
         &["names", "name", "id", "label"]
     } else {

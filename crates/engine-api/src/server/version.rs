@@ -7,11 +7,11 @@ use axum::{
     extract::FromRequestParts,
     response::{IntoResponse, Response},
 };
-use http::{HeaderName, HeaderValue, Request, Uri, request::Parts, uri::PathAndQuery};
+use http::{HeaderName, HeaderValue, Request, request::Parts};
 use shoal_api_types::percent;
 use shoal_types::release::{Release, Unsupported};
 
-use super::{drain::Drained, error::ApiError};
+use super::{drain::Drained, error::ApiError, forward::proxy};
 
 /// The newest and the oldest supported version.
 pub(crate) const MAX: ApiVersion = ApiVersion {
@@ -102,16 +102,7 @@ fn unversioned(mut request: Request<Body>) -> Result<Request<Body>, ApiError> {
             "client version {text} is too new. Maximum supported API version is {MAX}"
         )));
     }
-    let path = match request.uri().query() {
-        Some(query) => format!("{rest}?{query}"),
-        None => rest.to_owned(),
-    };
-    let path = PathAndQuery::try_from(path)
-        .map_err(|error| ApiError::bad_request(format!("invalid path: {error}")))?;
-    let mut parts = request.uri().clone().into_parts();
-    parts.path_and_query = Some(path);
-    *request.uri_mut() = Uri::from_parts(parts)
-        .map_err(|error| ApiError::bad_request(format!("invalid path: {error}")))?;
+    *request.uri_mut() = proxy::with_path(request.uri(), rest);
     let forwarded = request.headers_mut().remove(CLIENT_VERSION);
     let forwarded = forwarded.and_then(|value| parse(value.to_str().ok()?));
     let version = forwarded.map_or(version, |client| client.clamp(version, MAX));

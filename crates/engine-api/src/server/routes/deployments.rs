@@ -30,7 +30,7 @@ use crate::{
         access::auth::Caller,
         backend::Backend,
         body::Json,
-        error::{ApiError, ApiResult},
+        error::{ApiError, ApiResult, invalid},
         query::Query,
     },
     wire::{self, DeploymentOutcome, json},
@@ -335,8 +335,7 @@ fn find<'a>(state: &'a State, caller: &Caller, id: &str) -> ApiResult<&'a Lease>
 
 pub(super) fn check_stack(caller: &Caller, field: &str, stack: &str) -> ApiResult<()> {
     if stack.is_empty() {
-        let message = format!("invalid {field}: the name of a stack is required");
-        return Err(ApiError::bad_request(message).with_field(field));
+        return Err(invalid(field, "the name of a stack is required"));
     }
     check_text(field, stack)?;
 
@@ -352,6 +351,6 @@ pub(super) fn check_text(field: &str, text: &str) -> ApiResult<()> {
     if text.len() <= MAX_NAME && !text.contains(char::is_control) {
         return Ok(());
     }
-    let message = format!("invalid {field}: use at most {MAX_NAME} bytes of printable text");
-    Err(ApiError::bad_request(message).with_field(field))
+    let problem = format!("use at most {MAX_NAME} bytes of printable text");
+    Err(invalid(field, problem))
 }

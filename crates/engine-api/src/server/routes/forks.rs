@@ -21,7 +21,7 @@ use crate::{
         access::auth::{Caller, Origin},
         backend::Backend,
         body::Json,
-        error::{ApiError, ApiResult},
+        error::{ApiError, ApiResult, invalid},
         query::Query,
     },
     wire::{self, json},
@@ -76,18 +76,15 @@ fn request(
         ("Environment", &variables),
     ] {
         if names.len() > MAX_NAMES {
-            let message = format!("invalid {field}: use at most {MAX_NAMES} entries");
-            return Err(ApiError::bad_request(message).with_field(field));
+            return Err(invalid(field, format!("use at most {MAX_NAMES} entries")));
         }
         names.iter().try_for_each(|own| check_text(field, own))?;
     }
 
     let purpose = match body.purpose.as_str() {
         "" => ForkPurpose::Debugging,
-        text => ForkPurpose::parse(text).ok_or_else(|| {
-            ApiError::bad_request("invalid Purpose: use debugging, preview or rehearsal")
-                .with_field("Purpose")
-        })?,
+        text => ForkPurpose::parse(text)
+            .ok_or_else(|| invalid("Purpose", "use debugging, preview or rehearsal"))?,
     };
     check_creation(caller.grant(), &body.source, name, purpose)?;
     if let Some(confinement) = caller.confinement() {

@@ -24,7 +24,7 @@ use crate::{
         access::auth::Caller,
         backend::Backend,
         body::Json,
-        error::{ApiError, ApiResult},
+        error::{ApiError, ApiResult, invalid},
     },
     wire::{self, ImageState, json},
 };
@@ -126,10 +126,7 @@ pub(super) fn sent_recipe(
         .as_ref()
         .map(UpdatePolicy::parse)
         .transpose()
-        .map_err(|(key, fix)| {
-            ApiError::bad_request(format!("invalid Recipe.Updates: {key:.100} {fix}"))
-                .with_field("Recipe.Updates")
-        })?;
+        .map_err(|(key, fix)| invalid("Recipe.Updates", format!("{key:.100} {fix}")))?;
 
     if let Some(policy) = &mut policy
         && let Some(name) = policy.options.get("timezone")

@@ -19,7 +19,7 @@ use crate::{
         access::auth::Caller,
         backend::Backend,
         body::Json,
-        error::{ApiError, ApiResult},
+        error::{ApiError, ApiResult, invalid},
         query::Query,
     },
     wire,
@@ -127,8 +127,8 @@ fn decide(
             (value, _) if restore.is_empty() => value.map_or(Action::Unset, Action::Set),
             (None, Ok(id)) => Action::Restore(id),
             _ => {
-                let message = "invalid Restore: expected an ID of the variable, and no Value";
-                return Err(ApiError::bad_request(message).with_field("Restore"));
+                let problem = "expected an ID of the variable, and no Value";
+                return Err(invalid("Restore", problem));
             }
         };
         let settings = Variable {

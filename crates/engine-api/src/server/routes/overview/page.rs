@@ -6,7 +6,7 @@ use shoal_types::Timestamp;
 
 use crate::{
     server::{
-        error::{ApiError, ApiResult},
+        error::{ApiResult, invalid},
         query::Query,
     },
     wire::{Amount, Condition},
@@ -66,10 +66,6 @@ pub(super) struct Paging {
     limit: usize,
 }
 
-fn invalid(field: &str, expected: &str) -> ApiError {
-    ApiError::bad_request(format!("invalid {field}: expected {expected}")).with_field(field)
-}
-
 impl Paging {
     pub(super) fn parse(query: &Query) -> ApiResult<Self> {
         let number = |key: &str, default: usize| match query.text(key) {
@@ -78,10 +74,8 @@ impl Paging {
         };
         let (search, sort) = (query.text("search"), query.text("sort"));
         if search.len() > MAX_SEARCH_BYTES {
-            return Err(invalid(
-                "search",
-                &format!("at most {MAX_SEARCH_BYTES} bytes"),
-            ));
+            let problem = format!("expected at most {MAX_SEARCH_BYTES} bytes");
+            return Err(invalid("search", problem));
         }
         let limit = number("limit", DEFAULT_LIMIT).filter(|limit| (1..=MAX_LIMIT).contains(limit));
         Ok(Self {
@@ -95,15 +89,14 @@ impl Paging {
                 "memory" => Sort::Memory,
                 "time" => Sort::Time,
                 _ => {
-                    return Err(invalid(
-                        "sort",
-                        "name, condition, tasks, cpu, memory or time",
-                    ));
+                    let problem = "expected name, condition, tasks, cpu, memory or time";
+                    return Err(invalid("sort", problem));
                 }
             },
             is_reversed: sort.starts_with('-'),
-            offset: number("offset", 0).ok_or_else(|| invalid("offset", "a number of rows"))?,
-            limit: limit.ok_or_else(|| invalid("limit", &format!("1 to {MAX_LIMIT}")))?,
+            offset: number("offset", 0)
+                .ok_or_else(|| invalid("offset", "expected a number of rows"))?,
+            limit: limit.ok_or_else(|| invalid("limit", format!("expected 1 to {MAX_LIMIT}")))?,
         })
     }
 

@@ -16,6 +16,7 @@ use shoal_types::{
 
 use super::deployments::check_stack;
 use crate::{
+    convert,
     server::{
         access::auth::Caller,
         backend::Backend,
@@ -70,7 +71,7 @@ pub(crate) async fn plan_expiry(
     let lifetime = stacks::lifetime(&state, &name, lifetime_request(&state, &caller, nanos)?)?;
     let record = state.project(&name);
     Ok(Json(wire::ExpiryPlan {
-        lifetime: as_nanos(lifetime),
+        lifetime: lifetime.map_or(0, convert::nanos),
         has_expiry: record.is_some_and(|record| record.body.expiry.is_some()),
     }))
 }
@@ -181,10 +182,6 @@ pub(super) fn checked_lifetime(field: &str, nanos: i64) -> ApiResult<Duration> {
             ApiError::bad_request("the lifetime of a stack must be from 1s to 365d")
                 .with_field(field)
         })
-}
-
-pub(super) fn as_nanos(lifetime: Option<Duration>) -> i64 {
-    i64::try_from(lifetime.unwrap_or_default().as_nanos()).unwrap_or(i64::MAX)
 }
 
 /// Returns the longest lifetime that the caller's token permits.

@@ -74,7 +74,7 @@ pub(crate) async fn list(backend: Backend) -> ApiResult<Json<Vec<wire::Token>>> 
             creator: creator.unwrap_or_default().to_owned(),
             used_at: wire::Time(extensions.used_at),
             expires_at: expires_at.map(Into::into),
-            stack_lifetime: stacks::as_nanos(extensions.stack_lifetime),
+            stack_lifetime: extensions.stack_lifetime.map_or(0, convert::nanos),
         })
     });
     Ok(Json(tokens.collect()))

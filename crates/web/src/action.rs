@@ -1,5 +1,7 @@
 //! The changes that a viewer can request, and the equivalent commands.
 
+use strum::IntoStaticStr;
+
 use crate::query::Fields;
 
 /// The action that rolls back the stack `target`. Its form also has the fields `number` and `plan`.
@@ -8,7 +10,8 @@ pub(crate) const RESTORE: &str = "restore";
 pub(crate) const RESTORE_POINT: &str = "restore-point";
 
 /// A change to one service or node. Its form has the fields `action` and `target`, and `replicas` for `Scale`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, IntoStaticStr)]
+#[strum(serialize_all = "kebab-case")]
 pub(crate) enum Action {
     Scale(u64),
     Restart,
@@ -44,14 +47,7 @@ impl Action {
 
     /// The value of the form's `action` field.
     pub(crate) fn name(self) -> &'static str {
-        match self {
-            Self::Scale(_) => "scale",
-            Self::Restart => "restart",
-            Self::Rollback => "rollback",
-            Self::Run => "run",
-            Self::Drain => "drain",
-            Self::Activate => "activate",
-        }
+        self.into()
     }
 
     /// The command that has the same effect. For `Scale`, it ends with the number of replicas.

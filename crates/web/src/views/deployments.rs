@@ -175,10 +175,7 @@ fn confirmation(context: &Context, stack: &str, plan: &RollbackPlan) -> Markup {
             @if !plan.hazards.is_empty() {
                 h3 { "Hazards" }
                 @for (index, hazard) in plan.hazards.iter().enumerate() {
-                    label.hazard.tinted.bad {
-                        input type="checkbox" name={ "accept-" (index) } required;
-                        span { strong { "Accept: " } (hazard) }
-                    }
+                    (widgets::hazard(&format!("accept-{index}"), None, hazard))
                 }
             }
             @if plan.lines.is_empty() {

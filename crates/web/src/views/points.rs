@@ -116,21 +116,13 @@ fn confirmation(context: &Context, stack: &str, restore: &RestorePlan) -> Markup
             input type="hidden" name="action" value=(RESTORE_POINT);
             input type="hidden" name="target" value=(stack);
             input type="hidden" name="point" value=(point.id);
-            label.hazard.tinted.bad {
-                input type="checkbox" name="accept" required;
-                span { strong { "Accept: " } "the project loses all writes after this point, which was taken " (context.time(point.time)) }
-            }
+            @let loss = html! { "the project loses all writes after this point, which was taken " (context.time(point.time)) };
+            (widgets::hazard("accept", None, loss))
             @if !point.is_complete {
-                label.hazard.tinted.bad {
-                    input type="checkbox" name="partial" required;
-                    span { strong { "Accept: " } "the point lacks some volumes, whose data may not match the rest" }
-                }
+                (widgets::hazard("partial", None, "the point lacks some volumes, whose data may not match the rest"))
             }
             @for (index, (id, text)) in restore.hazards.iter().enumerate() {
-                label.hazard.tinted.bad {
-                    input type="checkbox" name={ "accept-" (index) } value=(id) required;
-                    span { strong { "Accept: " } (text) }
-                }
+                (widgets::hazard(&format!("accept-{index}"), Some(id.as_str()), text))
             }
             h3 { "What will change" }
             (deployments::changes(&plan.changes))

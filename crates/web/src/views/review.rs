@@ -104,10 +104,7 @@ fn review(job: Job, target: &str, review: &Review) -> Markup {
         (deployments::changes(&review.lines))
         @for note in &review.notes { p.toned.warn[note.starts_with("WARNING")] { (note) } }
         @for (index, (_, text)) in review.hazards.iter().enumerate() {
-            label.hazard.tinted.bad {
-                input type="checkbox" name={ "accept-" (index) } required;
-                span { strong { "Accept: " } (text) }
-            }
+            (widgets::hazard(&format!("accept-{index}"), None, text))
         }
         @if review.deletes_data {
             (forms::text("confirm", &format!("This deletes data, and cannot be undone. Type {target} to confirm"), "", true, ""))

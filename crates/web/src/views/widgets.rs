@@ -1,6 +1,6 @@
 //! The components that the views share. `assets/style.css` has a class for each.
 
-use maud::{Markup, html};
+use maud::{Markup, Render, html};
 use shoal_api_types::wire::{self, Condition};
 
 use super::{format, icons::Icon};
@@ -20,6 +20,16 @@ pub(super) fn tone(condition: Condition) -> &'static str {
 /// A coloured dot and a label, so that colour is never the only cue.
 pub(super) fn state(condition: Condition, label: &str) -> Markup {
     html! { span.state.(tone(condition)) { (format::label(label)) } }
+}
+
+/// A checkbox that the viewer must tick to submit the form.
+pub(super) fn hazard(name: &str, value: Option<&str>, text: impl Render) -> Markup {
+    html! {
+        label.hazard.tinted.bad {
+            input type="checkbox" name=(name) value=[value] required;
+            span { strong { "Accept: " } (text) }
+        }
+    }
 }
 
 /// The title of a view, below links to its parents and beside its controls.

@@ -12,18 +12,23 @@ use super::{
 use crate::wire::AccessToken;
 
 /// A daemon address, in the format of `DOCKER_HOST`.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, derive_more::Display)]
 pub enum Endpoint {
     /// `unix:///path`.
+    #[display("unix://{}", _0.display())]
     Unix(PathBuf),
     /// `tcp://host:port` or `http://host:port`; the port defaults to 2375.
+    #[display("tcp://{_0}")]
     Tcp(String),
     /// `tcp://host:port`, when certificates are given.
+    #[display("tcp://{_0}")]
     Tls(String, TlsFiles),
     /// `tcp://host:port`, when a token is given. Each request carries the token. Commas separate
     /// the addresses of several managers.
+    #[display("tcp://{_0}")]
     Token(String, Box<AccessToken>),
     /// A transport that the caller provides, such as SSH.
+    #[display("{_0}")]
     Custom(Arc<dyn Dialer>),
 }
 
@@ -82,18 +87,6 @@ impl FromStr for Endpoint {
         } else {
             format!("{address}:2375")
         }))
-    }
-}
-
-impl fmt::Display for Endpoint {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Unix(path) => write!(f, "unix://{}", path.display()),
-            Self::Tcp(address) | Self::Tls(address, _) | Self::Token(address, _) => {
-                write!(f, "tcp://{address}")
-            }
-            Self::Custom(dialer) => write!(f, "{dialer}"),
-        }
     }
 }
 

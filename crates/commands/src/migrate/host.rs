@@ -3,7 +3,6 @@
 use std::{
     collections::BTreeMap,
     io::{self, BufRead as _, BufReader, Write as _},
-    process::Stdio,
     sync::mpsc::{self, RecvTimeoutError},
     thread,
     time::Duration,
@@ -123,7 +122,9 @@ impl Host {
     /// Starts another helper, for a stream of data.
     pub(super) fn stream(&self, words: [&str; 3]) -> Result<(Child, ChildStdin, ChildStdout)> {
         let line = format!("{} {}", self.helper, words.map(quote).join(" "));
-        let mut child = piped(self.ssh.command(&line))
+        let mut child = self
+            .ssh
+            .command(&line)
             .spawn()
             .map_err(CliError::file("ssh"))?;
         let (input, output) = child
@@ -164,14 +165,6 @@ fn reason(stderr: &[u8]) -> String {
     }
 }
 
-fn piped(mut command: Command) -> Command {
-    command
-        .stdin(Stdio::piped())
-        .stdout(Stdio::piped())
-        .stderr(Stdio::piped());
-    command
-}
-
 async fn run(ssh: &Ssh, action: &str, line: &str, input: &[u8]) -> Result<String> {
     let output = ssh.run(line, input).await?;
     if !output.status.success() {
@@ -185,7 +178,7 @@ async fn run(ssh: &Ssh, action: &str, line: &str, input: &[u8]) -> Result<String
 
 /// Uses threads, because the heartbeat must continue while a prompt blocks the runtime.
 fn converse(command: Command) -> io::Result<(mpsc::Sender<String>, UnboundedReceiver<Reply>)> {
-    let mut child = piped(command).into_std().spawn()?;
+    let mut child = command.into_std().spawn()?;
     let (mut input, output) = child
         .stdin
         .take()

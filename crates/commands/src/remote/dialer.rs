@@ -176,11 +176,7 @@ struct Relay {
 impl Relay {
     fn start(ssh: Arc<Ssh>, program: &str) -> io::Result<Self> {
         let mut command = ssh.background_command(&relay_command(&ssh, program));
-        command
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .stderr(Stdio::null());
-        let child = command.spawn()?;
+        let child = command.stderr(Stdio::null()).spawn()?;
 
         #[cfg(target_os = "linux")]
         if let (Some(input), Some(output)) = (&child.stdin, &child.stdout) {

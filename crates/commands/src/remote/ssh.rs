@@ -82,7 +82,8 @@ impl Ssh {
         &self.address
     }
 
-    /// Returns a command that runs `line` in the server's shell. It may prompt on the terminal if it opens the connection.
+    /// Returns a command that runs `line` in the server's shell, with pipes for its standard streams. It may prompt on the
+    /// terminal if it opens the connection.
     pub(crate) fn command(&self, line: &str) -> Command {
         // If this process is killed, the idle connection closes after a minute.
         let seconds = self.persistence.map_or(60, |time| time.as_secs());
@@ -104,12 +105,7 @@ impl Ssh {
         input: &[u8],
         holds_input: bool,
     ) -> Result<Output> {
-        let mut command = self.command(line);
-        command
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .stderr(Stdio::piped());
-        let mut child = command.spawn().map_err(|error| {
+        let mut child = self.command(line).spawn().map_err(|error| {
             let error = lower_os(&error);
             CliError::message(format!(
                 "failed to run ssh: {error}. Install the OpenSSH client"
@@ -156,6 +152,10 @@ impl Ssh {
     fn command_with(&self, options: &[&str], line: &str) -> Command {
         let mut command = Command::new("ssh");
         command.arg("-T").kill_on_drop(true);
+        command
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped());
         let batch = (!self.is_interactive).then_some(&"BatchMode=yes");
         for option in OPTIONS.iter().chain(options).chain(batch) {
             command.arg("-o").arg(option);

@@ -7,7 +7,7 @@ use shoal_types::{
     anonymous::generation,
     host_path,
     image::CopyStatus,
-    object::{Activity, Node, ReplicaState, Task, Volume},
+    object::{Activity, ReplicaState, Task, Volume},
 };
 
 use super::plan::{Action, Planner};
@@ -17,7 +17,7 @@ use crate::{
         self, VolumeError,
         groups::ServiceGroup,
         mounts,
-        nodes::{copy_on, has_image, is_lost, node_name},
+        nodes::{copy_on, has_btrfs, has_image, is_lost, node_name},
         sets, split,
     },
 };
@@ -30,14 +30,6 @@ fn replica_on(volume: &Volume, node: NodeId) -> Option<ReplicaState> {
         .replicas
         .get(&node)
         .copied()
-}
-
-fn has_btrfs(node: &Node) -> bool {
-    !node
-        .description
-        .extensions
-        .missing_programs
-        .contains("btrfs")
 }
 
 impl Planner<'_> {

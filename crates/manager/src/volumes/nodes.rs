@@ -32,6 +32,11 @@ pub(crate) fn is_drained(node: &Node) -> bool {
     node.spec.availability == Availability::Drain
 }
 
+pub(crate) fn has_btrfs(node: &Node) -> bool {
+    let missing = &node.description.extensions.missing_programs;
+    !missing.contains("btrfs")
+}
+
 /// Returns the name that users know the node by, or its id if it was removed.
 pub(crate) fn node_name(state: &State, id: NodeId) -> String {
     match state.node(&id) {

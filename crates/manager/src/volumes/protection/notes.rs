@@ -18,7 +18,7 @@ use crate::{
     volumes::{
         groups::forecast::GroupForecast,
         mounts,
-        nodes::{has_image, manager_count},
+        nodes::{has_btrfs, has_image, manager_count},
         users::volume_services,
     },
 };
@@ -94,11 +94,7 @@ fn possible_copies(state: &State, protect: &Protect, planned: &Planned<'_>) -> u
     let requests: Vec<Request> = lasting.map(|(_, task)| Request::of(task)).collect();
     let nodes = state.nodes().filter(|node| {
         node.spec.availability != Availability::Drain
-            && !node
-                .description
-                .extensions
-                .missing_programs
-                .contains("btrfs")
+            && has_btrfs(node)
             && requests.iter().all(|request| request.suits(node))
     });
     nodes.take(protect.copies.into()).count().max(1)

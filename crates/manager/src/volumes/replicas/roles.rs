@@ -16,7 +16,7 @@ use crate::{
     schedule::takes_new_tasks,
     volumes::{
         copies::replication::has_replica,
-        nodes::{copy_on, is_drained, is_ready},
+        nodes::{copy_on, has_btrfs, is_drained, is_ready},
     },
 };
 
@@ -98,11 +98,7 @@ impl Unit {
         let is_useful = |node: &Node| {
             !is_abandoned(node, wall)
                 && !is_drained(node)
-                && !node
-                    .description
-                    .extensions
-                    .missing_programs
-                    .contains("btrfs")
+                && has_btrfs(node)
                 && self.suits(node)
                 && !self.conflicts(node)
         };

@@ -3,10 +3,9 @@
 use std::time::Duration;
 
 use shoal_raft_store::State;
-use shoal_types::{
-    TaskState, Timestamp,
-    object::{NodeState, Service},
-};
+use shoal_types::{TaskState, Timestamp, object::Service};
+
+use crate::volumes::nodes;
 
 /// A job is kept this long after a failure, so that its client can read the reason.
 const REPORT_TIME: Duration = Duration::from_secs(5);
@@ -33,9 +32,7 @@ pub(crate) fn is_over(state: &State, job: &Service, now: Timestamp) -> bool {
         return age >= PLACEMENT_TIMEOUT;
     };
 
-    let is_lost = state
-        .node(&node)
-        .is_none_or(|node| node.status.state == NodeState::Down);
+    let is_lost = nodes::is_lost(state, node);
     match task.status.state {
         TaskState::Complete | TaskState::Shutdown => true,
         ended if ended.is_terminal() => since(task.status.at) >= REPORT_TIME,

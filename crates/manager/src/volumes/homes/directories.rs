@@ -17,9 +17,11 @@ use crate::{
     coverage::rules::written_paths,
     schedule::Request,
     volumes::{
+        copies::survey::reporting_nodes,
         directories,
         lifecycle::{claim_epoch, edited},
         mounts,
+        sets::members,
     },
 };
 
@@ -118,16 +120,7 @@ fn nodes_with(state: &State, service: &Service, path: &Path) -> BTreeSet<NodeId>
     );
 
     if nodes.is_empty() {
-        let key = (
-            stack_of(&service.spec.labels)
-                .unwrap_or_default()
-                .to_owned(),
-            path.to_owned(),
-        );
-        let reporting = state
-            .nodes()
-            .filter(|node| node.description.extensions.host_paths.contains(&key));
-        nodes.extend(reporting.map(|node| node.id));
+        return reporting_nodes(state, members::stack(service), path);
     }
     nodes
 }

@@ -18,7 +18,10 @@ use super::{
 };
 use crate::{
     schedule::Request,
-    volumes::split::{self, Use},
+    volumes::{
+        split::{self, Use},
+        users::recorded_services,
+    },
 };
 
 /// Commands that select or discard data appear only in messages, next to their consequences.
@@ -49,7 +52,7 @@ pub(super) fn check(findings: &mut Findings<'_>) {
         let recorded = state
             .volume(name)
             .into_iter()
-            .flat_map(|volume| users(state, volume));
+            .flat_map(|volume| recorded_services(state, volume));
         let mut services = recorded.chain(
             uses.iter()
                 .filter_map(|used| state.service(&used.task.service)),
@@ -69,14 +72,6 @@ pub(super) fn check(findings: &mut Findings<'_>) {
             check_left_behind(findings, name, service, &nodes);
         }
     }
-}
-
-fn users<'a>(state: &'a State, volume: &'a Volume) -> impl Iterator<Item = &'a Arc<Service>> {
-    volume
-        .body
-        .users
-        .keys()
-        .filter_map(|name| state.service_named(name))
 }
 
 pub(super) fn list(names: &[String]) -> String {
@@ -106,7 +101,9 @@ fn check_waiting(findings: &mut Findings<'_>, volume: &Volume) {
         let mut tasks = state.tasks_of(service.id);
         tasks.any(|task| task.status.state == TaskState::Pending && task.desired.wants_run())
     };
-    let waiting: Vec<_> = users(state, volume).filter(is_waiting).collect();
+    let waiting: Vec<_> = recorded_services(state, volume)
+        .filter(is_waiting)
+        .collect();
     let names: Vec<String> = waiting
         .iter()
         .map(|service| service.spec.name.clone())

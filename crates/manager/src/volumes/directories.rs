@@ -13,7 +13,7 @@ use shoal_types::{
     spec::{STACK_LABEL, stack_of},
 };
 
-use super::{error::VolumeError, mounts};
+use super::{error::VolumeError, mounts, users::recorded_services};
 use crate::coverage::rules::{has_target, saved_paths, written_paths};
 
 pub(crate) fn all(state: &State) -> impl Iterator<Item = (&Volume, &Path)> {
@@ -99,12 +99,7 @@ pub(crate) fn assigned(state: &State, node: NodeId) -> BTreeMap<String, SavedDir
 
 /// Returns the labels that tell a node the directory, and the stack whose removal ends the volume.
 pub(crate) fn labels(state: &State, volume: &Volume, path: &Path) -> BTreeMap<String, String> {
-    let users = volume
-        .body
-        .users
-        .keys()
-        .filter_map(|name| state.service_named(name));
-    let stack = users
+    let stack = recorded_services(state, volume)
         .filter_map(|service| stack_of(&service.spec.labels))
         .find(|stack| volume.name.starts_with(&format!("{stack}_")));
 

@@ -36,7 +36,7 @@ mod restore;
 pub(crate) mod sets;
 #[cfg(test)]
 mod simulation;
-mod users;
+pub(crate) mod users;
 
 pub(crate) use error::CANCELLED;
 

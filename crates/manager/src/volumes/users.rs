@@ -37,6 +37,15 @@ impl<'a> User<'a> {
     }
 }
 
+/// Returns the recorded users of `volume` that still exist.
+pub(crate) fn recorded_services<'a>(
+    state: &'a State,
+    volume: &'a Volume,
+) -> impl Iterator<Item = &'a Arc<Service>> {
+    let names = volume.body.users.keys();
+    names.filter_map(|name| state.service_named(name))
+}
+
 /// Returns the recorded users of `volume` that still mount it.
 fn current_users<'a>(state: &'a State, volume: &Volume) -> impl Iterator<Item = User<'a>> {
     let recorded = volume.body.users.iter();

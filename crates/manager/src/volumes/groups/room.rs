@@ -7,7 +7,10 @@ use shoal_types::{NodeId, spec::RestartCondition};
 
 use crate::{
     schedule::{NodeIndex, host_ports, share::Share, takes_new_tasks},
-    volumes::sets::members::{Member, ServiceGroup},
+    volumes::{
+        sets::members::{Member, ServiceGroup},
+        users::recorded_services,
+    },
 };
 
 /// The tasks and reservations that groups will add to a node.
@@ -39,11 +42,7 @@ impl<'a> Room<'a> {
         };
 
         for volume in state.volumes() {
-            let mut users = volume
-                .body
-                .users
-                .keys()
-                .filter_map(|name| state.service_named(name));
+            let mut users = recorded_services(state, volume);
             let home = volume
                 .body
                 .moving

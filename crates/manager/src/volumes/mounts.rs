@@ -75,6 +75,11 @@ pub(crate) fn follows_homes(state: &State, spec: &ServiceSpec) -> bool {
     state.volume_policy(spec) != VolumePolicy::Any
 }
 
+/// Returns whether the tasks of `spec` use the volumes of whichever node they run on.
+pub(super) fn is_per_node(state: &State, spec: &ServiceSpec) -> bool {
+    matches!(spec.mode, ServiceMode::Global | ServiceMode::GlobalJob) || !follows_homes(state, spec)
+}
+
 /// Returns whether the volume was created with mount options on some node, for example to use NFS.
 pub(super) fn has_options(state: &State, name: &str) -> bool {
     state.volume_copies(name).any(|(_, copy)| copy.has_options)

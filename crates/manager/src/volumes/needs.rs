@@ -9,7 +9,7 @@ use shoal_types::{
     Slot,
     anonymous::prefix_in,
     object::{Node, NodeState, Service, TaskSlot, VolumeCopy, project::Hold},
-    spec::{MountKind, ServiceMode},
+    spec::MountKind,
     template,
 };
 
@@ -75,15 +75,8 @@ fn has_own_copy(state: &State, service: &Service, node: &Node, name: &str) -> bo
         .is_some_and(|copy| !copy.is_empty && !volume.body.supersedes(copy.epoch));
     is_separate
         && ((copy_on(node, name).is_some_and(|copy| copy.epoch == 0)
-            && is_per_node(state, service))
+            && mounts::is_per_node(state, &service.spec))
             || split::holders(state, name).contains(&node.id))
-}
-
-fn is_per_node(state: &State, service: &Service) -> bool {
-    matches!(
-        service.spec.mode,
-        ServiceMode::Global | ServiceMode::GlobalJob
-    ) || !mounts::follows_homes(state, &service.spec)
 }
 
 /// Returns whether a task of the service would mount the volume on `node`, now or after a start.
@@ -174,7 +167,7 @@ pub(crate) fn stranded<'a>(state: &State, node: &'a Node) -> Vec<&'a str> {
             Some(volume) => {
                 volume.body.home.is_some() && split::holders(state, name).contains(&node.id)
             }
-            None => copy.has_task_data && users.any(|own| !is_per_node(state, own)),
+            None => copy.has_task_data && users.any(|own| !mounts::is_per_node(state, &own.spec)),
         };
         is_current && !has_rejoined(state, node, name, copy)
     };

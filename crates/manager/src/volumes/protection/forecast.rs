@@ -165,11 +165,7 @@ fn future_tasks(state: &State, home: &Node) -> Vec<Task> {
         .flat_map(|planned| planned.users);
 
     let tasks = users.filter_map(|(service, mut task)| {
-        let is_global = matches!(
-            service.spec.mode,
-            ServiceMode::Global | ServiceMode::GlobalJob
-        );
-        if !is_global && mounts::follows_homes(state, &service.spec) {
+        if !mounts::is_per_node(state, &service.spec) {
             let claims = mounts::names(&task).filter_map(|name| {
                 let epoch = state.volume(&name)?.body.epoch;
                 Some(VolumeClaim {

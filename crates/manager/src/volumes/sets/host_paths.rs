@@ -6,8 +6,10 @@ use shoal_raft_store::State;
 pub(crate) use shoal_types::host_path::{is_data, overlap};
 use shoal_types::{
     object::Service,
-    spec::{Mount, MountKind, ServiceMode, TaskSpec, VolumePolicy},
+    spec::{Mount, MountKind, TaskSpec},
 };
+
+use crate::volumes::mounts::is_per_node;
 
 /// A host path, or the name of a local volume that cannot move because it has options.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -32,10 +34,7 @@ pub(crate) fn writes_host_path(spec: &TaskSpec) -> bool {
 /// Returns the host paths that the service mounts, unless it expects other files on each node.
 pub fn bound_data_paths(state: &State, service: &Service) -> BTreeSet<String> {
     let spec = &service.spec;
-    if !spec.extensions.compose
-        || matches!(spec.mode, ServiceMode::Global | ServiceMode::GlobalJob)
-        || state.volume_policy(spec) == VolumePolicy::Any
-    {
+    if !spec.extensions.compose || is_per_node(state, spec) {
         return BTreeSet::new();
     }
 

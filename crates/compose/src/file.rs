@@ -26,7 +26,7 @@ use super::{
     unsupported,
     values::{External, ListFile},
 };
-use crate::input_files;
+use crate::{error::LoadError, input_files};
 
 /// The context in which a file is loaded.
 pub(super) struct File<'a> {
@@ -41,11 +41,10 @@ pub(super) struct File<'a> {
     pub(super) within: &'a [PathBuf],
 }
 
-/// The content of a file, and the project name that it sets.
+/// The content of a file.
 #[derive(Debug, Default)]
 pub(super) struct Document {
     pub(super) project: Project,
-    pub(super) name: String,
     resets: Resets,
     /// The services whose `build` section has no `context`.
     default_contexts: Vec<String>,
@@ -73,8 +72,9 @@ impl Document {
 }
 
 impl File<'_> {
-    pub(super) fn read(&self, report: &mut Report) -> Document {
-        let mut document = match input_files::read(self.name) {
+    /// Loads the file from the result of reading it.
+    pub(super) fn load(&self, text: Result<String, LoadError>, report: &mut Report) -> Document {
+        let mut document = match text {
             Ok(text) => self.parse(&text, report),
             Err(error) => {
                 report.error(None, error);
@@ -120,12 +120,7 @@ impl File<'_> {
         let mut warnings = Warnings::default();
         let mut faults = Faults::default();
         if self.interpolates {
-            let around = |name: &str| self.environment.get(name);
-            let own = root.get("name").and_then(Node::as_text);
-            let own = own.and_then(|name| Expansion::default().substitute(name, &around).ok());
-            let lookup = |name: &str| {
-                around(name).or_else(|| own.clone().filter(|_| name == super::PROJECT_NAME))
-            };
+            let lookup = |name: &str| self.environment.get(name);
             let (mounts, devices) = (pwd::mounts(&root), super::home::devices(&root));
             let mut expansion = Expansion::default();
             faults.add(if self.is_project {
@@ -161,14 +156,11 @@ impl File<'_> {
         let project = read_valid_parts(&mut root, &mut invalid);
         report.unparsed(&invalid);
         faults.add(invalid);
-        let name = root.get("name").and_then(Node::as_text).unwrap_or_default();
-        let name = name.to_owned();
         let default_contexts = super::project_keys::default_contexts(&root);
         report.file(self.name, root, faults, warnings);
         Document {
             default_contexts,
             project,
-            name,
             resets,
             is_project: self.is_project,
         }
@@ -406,7 +398,7 @@ impl File<'_> {
             is_project: self.is_project,
             within: &within,
         };
-        Some(file.read(report))
+        Some(file.load(input_files::read(path), report))
     }
 
     fn include(&self, include: &Include, report: &mut Report) -> Project {

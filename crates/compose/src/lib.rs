@@ -178,7 +178,7 @@ impl Sources {
 #[derive(Debug)]
 pub struct Loaded {
     pub project: Project,
-    /// The name that the first file gives the project.
+    /// The name that the files give the project.
     pub name: String,
     pub report: Report,
     /// The base of relative paths.
@@ -324,9 +324,19 @@ pub fn load(sources: &Sources, stack: &str, interpolates: bool) -> Result<Loaded
     {
         environment.set_default(pwd::NAME, &here.to_string_lossy());
     }
-    let is_named_by_files = sources.is_project && environment.get(PROJECT_NAME).is_none();
+    // Standard input can be read only once, and the first file may refer to the last one's name.
+    let texts: Vec<_> = files.iter().map(|name| input_files::read(name)).collect();
+    let roots = texts
+        .iter()
+        .flatten()
+        .flat_map(|text| file::parse_yaml(text));
+    let name = project::name_in(roots, &environment).unwrap_or_default();
+    if !name.is_empty() {
+        environment.set_default(PROJECT_NAME, &name);
+    }
+
     let mut whole = Document::default();
-    for (n, name) in files.iter().enumerate() {
+    for (n, (name, text)) in files.iter().zip(texts).enumerate() {
         let file = File {
             name,
             directory: &directory,
@@ -335,17 +345,7 @@ pub fn load(sources: &Sources, stack: &str, interpolates: bool) -> Result<Loaded
             is_project: sources.is_project,
             within: &[],
         };
-        let mut document = file.read(&mut report);
-        if !document.name.is_empty() {
-            environment.set_default(PROJECT_NAME, &document.name);
-            if is_named_by_files && environment.get(PROJECT_NAME).as_ref() != Some(&document.name) {
-                let message = format!(
-                    "is ignored because an earlier file names the project; to use it as Compose does, pass --project-name {}",
-                    document.name
-                );
-                report.warning(name, "name", &message, 0);
-            }
-        }
+        let mut document = file.load(text, &mut report);
         if n == 0 {
             whole = document;
             continue;
@@ -376,7 +376,7 @@ pub fn load(sources: &Sources, stack: &str, interpolates: bool) -> Result<Loaded
     }
     Ok(Loaded {
         project,
-        name: whole.name,
+        name,
         report,
         directory,
         selection,

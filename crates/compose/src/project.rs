@@ -2,7 +2,10 @@
 
 use std::path::Path;
 
-use super::{Loaded, PROJECT_NAME, Sources, default_file};
+use super::{
+    Loaded, PROJECT_NAME, Sources, default_file, environment::Environment, interpolate::Expansion,
+    node::Node,
+};
 use crate::error::{LoadError, Result};
 
 /// Loads the project, and sets [`Loaded::name`] to the name of its stack. `name` is the name on the command line.
@@ -57,9 +60,9 @@ pub fn load_with_notices(
 
 fn load_named(sources: &Sources, name: Option<&str>) -> Result<Loaded> {
     let mut loaded = super::load(sources, name.unwrap_or_default(), true)?;
-    let name = name.map(str::to_owned);
-    let name = name.or_else(|| loaded.environment.get(PROJECT_NAME));
-    if let Some(name) = name.filter(|name| !name.is_empty()) {
+    let variable = loaded.environment.get(PROJECT_NAME);
+    let names = [name.map(str::to_owned), variable, Some(loaded.name.clone())];
+    if let Some(name) = names.into_iter().flatten().find(|name| !name.is_empty()) {
         loaded.name = name;
         return Ok(loaded);
     }
@@ -74,6 +77,21 @@ fn load_named(sources: &Sources, name: Option<&str>) -> Result<Loaded> {
     let mut loaded = super::load(sources, &name, true)?;
     loaded.name = name;
     Ok(loaded)
+}
+
+/// Returns the name that the parsed files give their project. As in Compose, the last one counts.
+/// It is empty if a required variable is missing.
+pub(super) fn name_in(
+    roots: impl DoubleEndedIterator<Item = Node>,
+    variables: &Environment,
+) -> Option<String> {
+    roots.rev().find_map(|root| {
+        let text = root.get("name")?.as_text()?;
+        match Expansion::default().substitute(text, &|name| variables.get(name)) {
+            Ok(name) if name.is_empty() => None,
+            expanded => Some(expanded.unwrap_or_default()),
+        }
+    })
 }
 
 /// Derives a project name from its directory.

@@ -132,14 +132,52 @@ fn a_project_merges_services_as_compose_does() {
     }
 }
 
-#[test]
-fn a_project_warns_about_another_name_in_a_later_file() {
-    for (later, warns) in [("name: one", false), ("name: two", true)] {
-        let loaded = loaded_as(true, &["name: one\nservices: {a: {image: x}}", later]);
+/// Writes the files into a new directory, and returns sources with the first `count` of them.
+fn written(count: usize, files: &[(&str, &str)]) -> (tempfile::TempDir, Sources) {
+    let directory = tempfile::tempdir().unwrap();
+    let write = |(name, text): &(&str, &str)| {
+        let path = directory.path().join(name);
+        std::fs::create_dir_all(path.parent().unwrap()).unwrap();
+        std::fs::write(&path, text).unwrap();
+        path.to_string_lossy().into_owned()
+    };
+    let mut paths: Vec<_> = files.iter().map(write).collect();
+    paths.truncate(count);
+    (directory, Sources::files(paths))
+}
 
-        let warnings = loaded.report.warnings().concat();
-        assert_eq!(warnings.contains("--project-name"), warns, "{warnings}");
+#[test]
+fn the_last_name_in_the_files_selects_the_project_for_every_command() {
+    let first = "name: shop\nservices: {a: {image: '${COMPOSE_PROJECT_NAME}'}}";
+    for (later, variables, expected) in [
+        ("name: staging", "", "staging"),
+        ("services: {}", "", "shop"),
+        ("name: ${SUFFIX:-}", "", "shop"),
+        ("name: shop-${SUFFIX}", "SUFFIX=b", "shop-b"),
+        ("name: staging", "COMPOSE_PROJECT_NAME=own", "own"),
+    ] {
+        let (_directory, sources) = written(
+            2,
+            &[("a.yml", first), ("b.yml", later), (".env", variables)],
+        );
+        let loaded = load_project(&sources, None).unwrap();
+        let outline = Outline::read(&sources).unwrap();
+
+        let image = &loaded.project.services.0["a"].image;
+        assert_eq!(
+            [&*loaded.name, outline.name().unwrap(), image],
+            [expected; 3]
+        );
     }
+}
+
+#[test]
+fn an_empty_name_variable_leaves_the_name_to_the_files() {
+    let (_directory, sources) = written(
+        1,
+        &[("a.yml", "name: shop"), (".env", "COMPOSE_PROJECT_NAME=")],
+    );
+    assert_eq!(load_project(&sources, None).unwrap().name, "shop");
 }
 
 #[test]

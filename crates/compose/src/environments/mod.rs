@@ -27,7 +27,7 @@ use super::{
     file_variable,
     interpolate::Expansion,
     node::{Entry, Node},
-    project::name_of,
+    project::{name_in, name_of},
     report::Report,
     values::{pairs, string_or_list},
 };
@@ -138,8 +138,8 @@ impl Outline {
         let is_file = |file: &String| file != "-" && Path::new(file).is_file();
         found.env_file.retain(is_file);
         let variables = Environment::read(&found.env_file, &directory, &mut Report::default());
-        let mut name = variables.get(PROJECT_NAME).filter(|name| !name.is_empty());
 
+        let mut roots = Vec::new();
         let (mut environments, mut report, mut has_environments) =
             (BTreeMap::new(), Report::default(), false);
         for file in &found.compose_file {
@@ -151,12 +151,6 @@ impl Outline {
             let root = parse_yaml(&input_files::read(file)?)
                 .map_err(|(line, why)| LoadError::message(format!("{file}:{line}: {why}")))?;
 
-            if let (None, Some(text)) = (&name, root.get("name").and_then(Node::as_text)) {
-                name = match Expansion::default().substitute(text, &|name| variables.get(name)) {
-                    Ok(text) if text.is_empty() => None,
-                    expanded => Some(expanded.unwrap_or_default()),
-                };
-            }
             for entry in root
                 .entries()
                 .iter()
@@ -180,8 +174,11 @@ impl Outline {
                     report.error(Some((file, fault.line)), fault);
                 }
             }
+            roots.push(root);
         }
 
+        let name = variables.get(PROJECT_NAME).filter(|name| !name.is_empty());
+        let name = name.or_else(|| name_in(roots.into_iter(), &variables));
         Ok(Self {
             sources: Sources {
                 compose_file: found.compose_file,

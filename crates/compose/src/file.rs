@@ -403,31 +403,28 @@ impl File<'_> {
 
     fn include(&self, include: &Include, report: &mut Report) -> Project {
         let mut all = Project::default();
-        let mut first = None;
-        for path in &include.path {
-            let path = absolute(self.directory, path);
-            let own = path.parent().unwrap_or_else(|| Path::new("/"));
-            let directory = match include.project_directory.as_str() {
-                "" => own.to_owned(),
-                directory => absolute(self.directory, directory),
-            };
-            if self.is_project && *first.get_or_insert_with(|| directory.clone()) != directory {
-                let message = "resolves relative paths from the directory of each file, whereas Compose uses that of the first file; set project_directory";
-                report.warning(self.name, "include", message, 0);
-            }
+        let Some(first) = include.path.first() else {
+            return all;
+        };
+        // The later files override the first, so they share its directory and its variables.
+        let directory = match include.project_directory.as_str() {
+            "" => absolute(&absolute(self.directory, first), ".."),
+            directory => absolute(self.directory, directory),
+        };
+        let files: Vec<String> = include.env_file.iter().map(|f| self.absolute(f)).collect();
+        let mut environment = match self.environment.replacement_of(&directory.join(".env")) {
+            Some(_) if files.is_empty() => Environment::default(),
+            _ => Environment::read(&files, &directory, report),
+        };
+        // The including project's variables take precedence.
+        environment.override_with(self.environment);
 
-            let files: Vec<String> = include.env_file.iter().map(|f| self.absolute(f)).collect();
-            let mut environment = match self.environment.replacement_of(&directory.join(".env")) {
-                Some(_) if files.is_empty() => Environment::default(),
-                _ => Environment::read(&files, &directory, report),
-            };
-            // The including project's variables take precedence.
-            environment.override_with(self.environment);
-            let file = File {
-                environment: &environment,
-                ..*self
-            };
-            let document = file.read_referenced(&path.to_string_lossy(), &directory, report);
+        let file = File {
+            environment: &environment,
+            ..*self
+        };
+        for path in &include.path {
+            let document = file.read_referenced(&self.absolute(path), &directory, report);
             document.unwrap_or_default().merge_into(&mut all, report);
         }
         all

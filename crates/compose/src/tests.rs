@@ -181,21 +181,25 @@ fn an_empty_name_variable_leaves_the_name_to_the_files() {
 }
 
 #[test]
-fn a_project_warns_about_an_include_from_two_directories() {
-    let directory = tempfile::tempdir().unwrap();
-    let other = directory.path().join("other.yaml");
-    std::fs::write(&other, "services: {a: {image: x}}").unwrap();
-    let second = directory.path().join("sub/other.yaml");
-    std::fs::create_dir(directory.path().join("sub")).unwrap();
-    std::fs::copy(&other, &second).unwrap();
+fn the_files_of_one_include_share_the_directory_and_variables_of_the_first() {
+    let over = "services: {wiki: {image: 'wiki:${TAG:-none}', volumes: ['./conf:/etc/wiki']}}";
+    let (directory, sources) = written(
+        1,
+        &[
+            ("a.yml", "include: [{path: [wiki/a.yml, overrides/a.yml]}]"),
+            ("wiki/a.yml", "services: {wiki: {image: wiki}}"),
+            ("wiki/.env", "TAG=2"),
+            ("overrides/a.yml", over),
+        ],
+    );
+    let loaded = load_project(&sources, Some("shop")).unwrap();
 
-    for (option, warns) in [("", true), (", project_directory: .", false)] {
-        let paths = format!("'{}', '{}'", other.display(), second.display());
-        let loaded = loaded_as(true, &[&format!("include: [{{path: [{paths}]{option}}}]")]);
-
-        let warnings = loaded.report.warnings().concat();
-        assert_eq!(warnings.contains("project_directory"), warns, "{warnings}");
-    }
+    let wiki = &loaded.project.services.0["wiki"];
+    assert_eq!(wiki.image, "wiki:2");
+    assert_eq!(
+        Path::new(&wiki.volumes.0[0].source),
+        directory.path().join("wiki/conf")
+    );
 }
 
 #[test]

@@ -21,6 +21,7 @@ use super::{
     pwd,
     report::Report,
     resets::Resets,
+    selection::relative,
     service_parts::Mount,
     stored::{self, Expander},
     unsupported,
@@ -33,6 +34,8 @@ pub(super) struct File<'a> {
     pub(super) name: &'a str,
     /// The base of relative paths.
     pub(super) directory: &'a Path,
+    /// The directory of the whole project. It differs for an included or extended file.
+    pub(super) root: &'a Path,
     pub(super) environment: &'a Environment,
     pub(super) interpolates: bool,
     /// Selects the rules of `shoal deploy`.
@@ -227,8 +230,19 @@ impl File<'_> {
             written: own,
             listed: BTreeMap::new(),
         };
-        for file in &service.env_file {
-            variables.extend(self.env_file(path[1], file, &mut around, report));
+        // Stored variables go to the services that list their file. A `.env` of another directory
+        // therefore needs another name, or its services would get the main project's secrets.
+        let directory = if self.is_project {
+            self.root
+        } else {
+            self.directory
+        };
+        let base = File { directory, ..*self };
+        for file in &mut service.env_file {
+            if directory != self.directory && Path::new(&file.path).is_relative() {
+                file.path = relative(&absolute(self.directory, &file.path), directory);
+            }
+            variables.extend(base.env_file(path[1], file, &mut around, report));
         }
         variables.extend(around.written);
         let hooks = service.pre_start.iter_mut();
@@ -393,6 +407,7 @@ impl File<'_> {
         let file = File {
             name: path,
             directory,
+            root: self.root,
             environment: self.environment,
             interpolates: self.interpolates,
             is_project: self.is_project,
@@ -412,10 +427,15 @@ impl File<'_> {
             directory => absolute(self.directory, directory),
         };
         let files: Vec<String> = include.env_file.iter().map(|f| self.absolute(f)).collect();
+        let known = report.variables.sources.clone();
         let mut environment = match self.environment.replacement_of(&directory.join(".env")) {
             Some(_) if files.is_empty() => Environment::default(),
             _ => Environment::read(&files, &directory, report),
         };
+        let found = &mut report.variables;
+        found
+            .included
+            .extend(found.sources.difference(&known).cloned());
         // The including project's variables take precedence.
         environment.override_with(self.environment);
 

@@ -340,6 +340,7 @@ pub fn load(sources: &Sources, stack: &str, interpolates: bool) -> Result<Loaded
         let file = File {
             name,
             directory: &directory,
+            root: &directory,
             environment: &environment,
             interpolates,
             is_project: sources.is_project,
@@ -392,6 +393,7 @@ pub fn generated(name: &str, content: &serde_json::Value) -> Loaded {
     let file = File {
         name,
         directory: Path::new("/"),
+        root: Path::new("/"),
         environment: &environment,
         interpolates: false,
         is_project: true,

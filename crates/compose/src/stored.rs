@@ -49,6 +49,8 @@ pub struct Findings {
     pub empty: BTreeSet<String>,
     /// The absolute paths of the env files that fill `${KEY}`.
     pub sources: BTreeSet<PathBuf>,
+    /// The [`Self::sources`] that do so only for an included project.
+    pub included: BTreeSet<PathBuf>,
     /// The service, if it is known, the variable and the key.
     fixed: BTreeSet<(String, String, String)>,
 }
@@ -223,6 +225,13 @@ impl Expander<'_> {
 }
 
 impl Findings {
+    /// Returns whether the env file `name` fills `${KEY}` for the whole project. Its variables are
+    /// then stored for all services, so this must not hold for the file of an included project.
+    pub fn is_source(&self, name: &str) -> bool {
+        let mut own = self.sources.difference(&self.included);
+        own.any(|path| path.ends_with(name))
+    }
+
     /// Records the variables in the `text` of a label file. `service` is empty if it is unknown.
     pub(super) fn add_label_file(&mut self, service: &str, text: &str, environment: &Environment) {
         let fixed = RefCell::new(&mut self.fixed);
@@ -240,13 +249,10 @@ impl Findings {
         for (name, service) in &mut project.services.0 {
             let short = name.replace('.', "-");
             let mut uses = entries(service);
-            let sources = uses.env_files.iter().filter(|file| {
-                *file != ".env"
-                    && self
-                        .sources
-                        .iter()
-                        .any(|path| path.ends_with(file.trim_start_matches("../")))
-            });
+            let sources = uses
+                .env_files
+                .iter()
+                .filter(|file| *file != ".env" && self.is_source(file.trim_start_matches("../")));
             uses.sources = sources.cloned().collect();
             steps(service, &short, environment, &mut uses);
 

@@ -203,6 +203,35 @@ fn the_files_of_one_include_share_the_directory_and_variables_of_the_first() {
 }
 
 #[test]
+fn an_env_file_is_named_by_its_path_from_the_project() {
+    let main = "include: [wiki/a.yml]
+services:
+  web: {image: x, env_file: .env}
+  copy: {extends: {file: wiki/a.yml, service: wiki}}";
+    let (_directory, sources) = written(
+        1,
+        &[
+            ("a.yml", main),
+            (".env", "A=main"),
+            (
+                "wiki/a.yml",
+                "services: {wiki: {image: x, env_file: [../.env, .env]}}",
+            ),
+            ("wiki/.env", "A=wiki"),
+        ],
+    );
+    let loaded = load_project(&sources, Some("shop")).unwrap();
+
+    let uses = &loaded.report.variables.uses;
+    assert_eq!(uses["web"].env_files, [".env"]);
+    for name in ["wiki", "copy"] {
+        assert_eq!(uses[name].env_files, [".env", "wiki/.env"]);
+        let value = &loaded.project.services.0[name].environment.0["A"];
+        assert_eq!(value.as_deref(), Some("wiki"));
+    }
+}
+
+#[test]
 fn a_later_file_can_reset_a_build_option() {
     let files = [
         "services: {a: {build: {context: ., target: dev}}}",

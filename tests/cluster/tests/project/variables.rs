@@ -50,6 +50,51 @@ pub(super) fn run(host: &Host, line: &str) -> String {
 }
 
 #[test]
+fn an_included_project_and_the_main_one_keep_their_own_stored_values() {
+    let host = &Host::local();
+    load_busybox(host);
+    let idle = "image: 'busybox:1', command: sleep 1000, restart: always, stop_grace_period: 0s, \
+                deploy: {update_config: {monitor: 100ms}}";
+    let services =
+        format!("web: {{{idle}, env_file: .env}}, job: {{{idle}, environment: {{PW: '${{PW}}'}}}}");
+    fs::create_dir(host.path("wiki")).unwrap();
+    for (name, text) in [
+        (
+            "compose.yaml",
+            format!("{{name: shop, include: [wiki/a.yaml], services: {{{services}}}}}"),
+        ),
+        (
+            "wiki/a.yaml",
+            format!("services: {{wiki: {{{idle}, env_file: .env}}}}"),
+        ),
+        (".env", "PW=main\nPAYMENT=main".to_owned()),
+        ("wiki/.env", "PW=wiki\nTOKEN=wiki".to_owned()),
+    ] {
+        fs::write(host.path(name), text).unwrap();
+    }
+    run(host, "deploy --yes --no-check");
+
+    for file in [".env", "wiki/.env"] {
+        run(
+            host,
+            &format!("project env set --from-file {}", host.path(file)),
+        );
+        let plan = run(host, "deploy --plan");
+        assert!(!plan.contains("no longer in"), "{plan}");
+        for (service, own, other) in [
+            ("web", "main", "wiki"),
+            ("job", "main", "wiki"),
+            ("wiki", "wiki", "main"),
+        ] {
+            let variables = run(host, &format!("project exec {service} env"));
+            contains_all(&variables, &[&format!("PW={own}\n")]);
+            let mut values = variables.lines().filter_map(|line| line.split_once('='));
+            assert!(values.all(|(_, value)| value != other), "{variables}");
+        }
+    }
+}
+
+#[test]
 fn stored_variables_replace_the_env_file_and_stay_hidden() {
     let host = &Host::local();
     load_busybox(host);

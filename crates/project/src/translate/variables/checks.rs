@@ -95,14 +95,18 @@ pub(crate) fn leftovers(loaded: &mut Loaded, stored: &[Variable]) {
         .map(|variable| &variable.spec)
         .filter(|variable| {
             let mut services = loaded.project.services.0.values();
-            let is_defined = if found
-                .sources
-                .iter()
-                .any(|path| path.ends_with(&variable.file))
-            {
+            let is_defined = if found.is_source(&variable.file) {
                 loaded.local_variable(&variable.name).is_some()
             } else {
                 services.any(|service| service.environment.0.contains_key(&variable.name))
+                    || (found
+                        .included
+                        .iter()
+                        .any(|path| path.ends_with(&variable.file))
+                        && found
+                            .uses
+                            .values()
+                            .any(|uses| uses.references().contains(&variable.name)))
             };
             !is_defined
                 && !variable.overrides

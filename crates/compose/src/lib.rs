@@ -364,6 +364,10 @@ pub fn load(sources: &Sources, stack: &str, interpolates: bool) -> Result<Loaded
     }
     let mut active = environment.profiles(&sources.profile);
     let selection = sources.selection(&here, &directory, &active);
+    // As in Compose, the profile with an empty name is active unless another one is selected.
+    if active.is_empty() {
+        active.push(String::new());
+    }
     for (name, service) in &project.services.0 {
         if sources.one_off == Some(name.replace('.', "-")) {
             active.extend(service.profiles.clone());
@@ -432,13 +436,13 @@ fn remove_inactive(project: &mut Project, active: &[String], report: &mut Report
         if !stays {
             report.inactive.push(name.replace('.', "-"));
             report.forget(&["services", name, "env_file"]);
+            service.profiles.retain(|name| !name.is_empty());
             let profiles = service.profiles.join(", ");
-            report.warning(
-                "profiles",
-                &format!("service {name}"),
-                &format!("is skipped: enable it with --profile {profiles}"),
-                0,
-            );
+            let message = match profiles.as_str() {
+                "" => "is skipped, because it runs only if no profile is selected".to_owned(),
+                _ => format!("is skipped: enable it with --profile {profiles}"),
+            };
+            report.warning("profiles", &format!("service {name}"), &message, 0);
         }
         stays
     });

@@ -232,6 +232,17 @@ services:
 }
 
 #[test]
+fn the_empty_profile_is_active_unless_another_one_is_selected() {
+    let text = "services: {a: {image: x, profiles: ['', full]}}";
+    let (_directory, mut sources) = written(1, &[("a.yml", text)]);
+    for (profile, count) in [("", 1), ("full", 1), ("other", 0)] {
+        sources.profile = vec![profile.to_owned()];
+        let loaded = load_project(&sources, Some("shop")).unwrap();
+        assert_eq!(loaded.project.services.0.len(), count, "{profile}");
+    }
+}
+
+#[test]
 fn a_later_file_can_reset_a_build_option() {
     let files = [
         "services: {a: {build: {context: ., target: dev}}}",

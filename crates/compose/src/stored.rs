@@ -36,6 +36,13 @@ const LISTED: &str = "<";
 /// The operator of the mark around an entry that is written without a value.
 const PASSED: &str = "=";
 
+/// The settings of Compose itself, without their prefix. Projects use that prefix for their own
+/// variables too, and those must be stored and checked like any other.
+const SETTINGS: &str = "ANSI API_VERSION BAKE COMPATIBILITY CONVERT_WINDOWS_PATHS \
+    DISABLE_ENV_FILE DOCKER_CLI_BUILD ENV_FILES EXPERIMENTAL FILE HTTP_TIMEOUT IGNORE_ORPHANS \
+    INTERACTIVE_NO_CLI MENU PARALLEL_LIMIT PATH_SEPARATOR PROFILES PROGRESS PROJECT_NAME \
+    REMOVE_ORPHANS STATUS_STDOUT TLS_VERSION";
+
 /// What the loader has found out about variables.
 #[derive(Debug, Default)]
 pub struct Findings {
@@ -57,7 +64,9 @@ pub struct Findings {
 
 /// Returns whether the variable describes the deploying machine, and so cannot be stored.
 pub fn is_local(name: &str) -> bool {
-    name.starts_with("COMPOSE_") || name == "PWD"
+    let setting = name.strip_prefix("COMPOSE_");
+    name == "PWD"
+        || setting.is_some_and(|setting| SETTINGS.split(' ').any(|known| known == setting))
 }
 
 /// Returns the form in which the paths of env files are compared.

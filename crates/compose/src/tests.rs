@@ -243,6 +243,16 @@ fn the_empty_profile_is_active_unless_another_one_is_selected() {
 }
 
 #[test]
+fn only_the_settings_of_compose_are_local_to_a_machine() {
+    let text = "services: {a: {image: 'x:${COMPOSE_SHOP_TAG}${COMPOSE_PROJECT_NAME}'}}";
+    let (_directory, sources) = written(1, &[("a.yml", text), (".env", "COMPOSE_SHOP_TAG=1")]);
+    let loaded = load_project(&sources, Some("shop")).unwrap();
+
+    let local = &loaded.report.variables.uses["a"].local;
+    assert_eq!(Vec::from_iter(local), ["COMPOSE_SHOP_TAG"]);
+}
+
+#[test]
 fn a_later_file_can_reset_a_build_option() {
     let files = [
         "services: {a: {build: {context: ., target: dev}}}",

@@ -118,8 +118,12 @@ pub(super) fn check_name(name: &str, place: &str) -> Result {
 pub fn check_new_name(name: &str, place: &str) -> Result {
     check_name(name, place)?;
     if is_local(name) {
+        let fix = match name {
+            "COMPOSE_PROFILES" => ": pass --profile to deploy or follow",
+            _ => "",
+        };
         return Err(Error::message(format!(
-            "{name} is a setting of the deploying machine, and cannot be stored"
+            "{name} is a setting of the deploying machine, and cannot be stored{fix}"
         )));
     }
     Ok(())

@@ -37,6 +37,12 @@ pub fn read(name: &str) -> Result<String> {
     text(name, &bytes)
 }
 
+/// Reads standard input as text, and keeps its line endings.
+pub fn read_value() -> Result<String> {
+    let bytes = bounded(io::stdin().lock()).map_err(LoadError::file("standard input"))?;
+    characters(&bytes).map_err(|why| LoadError::message(format!("standard input{why}")))
+}
+
 /// Like [`read`], but `-` has no special meaning.
 pub fn read_file(path: &Path) -> Result<String> {
     let name = path.display().to_string();
@@ -81,6 +87,15 @@ enum EncodingError {
 }
 
 fn decode(bytes: &[u8]) -> Result<String, EncodingError> {
+    let text = characters(bytes)?;
+    Ok(if text.contains('\r') {
+        text.replace("\r\n", "\n").replace('\r', "\n")
+    } else {
+        text
+    })
+}
+
+fn characters(bytes: &[u8]) -> Result<String, EncodingError> {
     let text = match bytes {
         [0xff, 0xfe, 0, 0, ..] | [0, 0, 0xfe, 0xff, ..] => {
             return Err(EncodingError::Utf32);
@@ -97,11 +112,7 @@ fn decode(bytes: &[u8]) -> Result<String, EncodingError> {
         let line = line_of(&text.as_bytes()[..at]);
         return Err(EncodingError::Nul { line });
     }
-    Ok(if text.contains('\r') {
-        text.replace("\r\n", "\n").replace('\r', "\n")
-    } else {
-        text
-    })
+    Ok(text)
 }
 
 fn utf16(bytes: &[u8], unit: impl Fn([u8; 2]) -> u16) -> Result<String, EncodingError> {

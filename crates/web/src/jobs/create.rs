@@ -5,6 +5,7 @@ use shoal_project::{
     error::{Error, Result},
     model::stack::Stack,
     ops::follow::questions::Answers,
+    plan::variables::set::entered,
     run::context::Context,
     text::shell::quote_if_needed,
 };
@@ -82,7 +83,7 @@ async fn store_answers(cx: &Context, run: &Run) -> Result {
     }
     for (prefix, is_plain) in [("hidden:", false), ("plain:", true)] {
         for (name, value) in run.form.with_prefix(prefix) {
-            answers.add_variable(name, value.strip_suffix('\n').unwrap_or(value), is_plain)?;
+            answers.add_variable(name, entered(value), is_plain)?;
         }
     }
 

@@ -63,10 +63,7 @@ pub(super) async fn variable(cx: &Context, run: &Run) -> Result {
 
     let (verb, changes) = if run.job == Job::SetVariable {
         set::check_new_name(&name, "the form")?;
-        let value = form
-            .get("value")
-            .strip_suffix('\n')
-            .unwrap_or_else(|| form.get("value"));
+        let value = set::entered(form.get("value"));
         if value.is_empty() {
             cx.note("WARNING: the new value is empty");
         }

@@ -9,7 +9,7 @@ use clap::Args;
 use shoal_api_types::wire::{Variable, VariableChange, VariableSpec};
 use shoal_project::{
     model::variables::{DEFAULT_FILE, Uses},
-    plan::variables::set::check_new_name,
+    plan::variables::set::{check_new_name, entered},
 };
 use shoal_types::{object::Sensitive, variable::MAX_VALUE};
 
@@ -118,8 +118,7 @@ fn ask(name: &str) -> Result<String> {
     let value = if io::stdin().is_terminal() {
         output::secret::ask(&format!("Value of {name}: "))?
     } else {
-        let text = input_files::read("-")?;
-        text.strip_suffix('\n').unwrap_or(&text).to_owned()
+        entered(&input_files::read_value()?).to_owned()
     };
 
     if value.is_empty() {

@@ -114,6 +114,16 @@ pub(super) fn check_name(name: &str, place: &str) -> Result {
     )))
 }
 
+/// Returns the value that a user means by `text`. A single line loses the line break that `echo` or
+/// the Enter key adds. Several lines are a file, and OpenSSH refuses a key without its last one.
+pub fn entered(text: &str) -> &str {
+    let mut lines = text.lines();
+    match (lines.next(), lines.next()) {
+        (Some(only), None) => only,
+        _ => text,
+    }
+}
+
 /// Fails unless the cluster can store a variable with this name.
 pub fn check_new_name(name: &str, place: &str) -> Result {
     check_name(name, place)?;
@@ -127,4 +137,19 @@ pub fn check_new_name(name: &str, place: &str) -> Result {
         )));
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::entered;
+
+    #[test]
+    fn only_a_single_line_loses_its_line_break() {
+        for text in ["secret ", "secret \n", "secret \r\n"] {
+            assert_eq!(entered(text), "secret ");
+        }
+        for text in ["", "a\nb", "a\nb\n", "a\r\nb\r\n", "a\n\n"] {
+            assert_eq!(entered(text), text);
+        }
+    }
 }

@@ -20,7 +20,7 @@ use crate::{
     translate::{adapt, builds, defaults},
 };
 
-const OPTIONS: ImageOptions = ImageOptions {
+pub(crate) const OPTIONS: ImageOptions = ImageOptions {
     no_cache: false,
     pull: false,
     quiet: false,

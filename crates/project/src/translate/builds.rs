@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use shoal_compose::{Build, Loaded};
-use shoal_image_name::dockerfile::is_remote;
+use shoal_image_name::dockerfile::{IMAGE_SCHEME, is_remote};
 
 use crate::{
     error::{Error, Result},
@@ -104,12 +104,17 @@ fn request(loaded: &Loaded, build: &Build, options: ImageOptions) -> Result<Buil
         };
         secrets.insert(used.target().to_owned(), loaded.content(object)?);
     }
-    let contexts = &build.additional_contexts;
-    if let Some(other) = contexts.values().find(|path| path.starts_with("service:")) {
-        return Err(Error::message(format!(
-            "the additional context {other} is not supported; use a stage of the same Dockerfile"
-        )));
-    }
+    let contexts = build.additional_contexts.iter().map(|(name, source)| {
+        let Some(key) = source.strip_prefix("service:") else {
+            return Ok(format!("{name}={source}"));
+        };
+        match loaded.project.services.0.get(&key.replace('.', "-")) {
+            Some(service) => Ok(format!("{name}={IMAGE_SCHEME}{}", service.image)),
+            None => Err(Error::message(format!(
+                "the additional context {source} is not a service of this deployment; correct the name, or enable its profile"
+            ))),
+        }
+    });
     let pair = |(name, value): (&String, &String)| format!("{name}={value}");
     let arguments = build.args.0.iter().filter_map(|(name, value)| {
         let value = value.clone().or_else(|| loaded.variable(name))?;
@@ -121,7 +126,7 @@ fn request(loaded: &Loaded, build: &Build, options: ImageOptions) -> Result<Buil
         // As in Compose, the file's own request for the host's network is the permission.
         allow: host_network.into_iter().collect(),
         build_arg: arguments.collect(),
-        build_context: contexts.iter().map(pair).collect(),
+        build_context: contexts.collect::<Result<_>>()?,
         cache_from: build.cache_from.clone(),
         file,
         label: build.labels.iter().map(pair).collect(),

@@ -4,6 +4,7 @@ pub(crate) mod adapt;
 pub mod addresses;
 pub mod after_migration;
 pub(crate) mod build_inputs;
+mod build_order;
 pub(crate) mod builds;
 pub(crate) mod carry;
 pub(crate) mod checkout;

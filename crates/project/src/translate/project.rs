@@ -9,7 +9,8 @@ use shoal_compose::Loaded;
 use shoal_types::fork::Fork;
 
 use super::{
-    adapt, addresses, after_migration, builds, carry, checkout, defaults, file_modes, forked,
+    adapt, addresses, after_migration, build_order, builds, carry, checkout, defaults, file_modes,
+    forked,
     isolation::{self, facts},
     labels, migrated, one_shot,
     paths::{self, Uploads, earlier::Earlier},
@@ -77,7 +78,7 @@ pub fn translate(loaded: &mut Loaded, facts: &Facts, options: &Options) -> Resul
     {
         checkout::project(loaded, existing);
     }
-    let mut builds = builds::requests(loaded, options.images);
+    let builds = builds::requests(loaded, options.images);
     builds::drop_build_secrets(loaded);
     loaded.report.standing_notes = take(&mut loaded.report.plan_notes);
 
@@ -134,7 +135,7 @@ pub fn translate(loaded: &mut Loaded, facts: &Facts, options: &Options) -> Resul
     }
 
     let selected = subset::select(&desired, existing, stack, &options.services)?;
-    builds.retain(|build| {
+    let builds = build_order::select(builds, &loaded.project, |build| {
         let services = desired
             .services
             .iter()

@@ -1,0 +1,178 @@
+//! Orders a project's builds, so that none starts from the previous version of another.
+
+use std::collections::BTreeSet;
+
+use shoal_compose::Project;
+use shoal_image_name::dockerfile::{IMAGE_SCHEME, context_name};
+use shoal_types::image::repository_of;
+
+use super::{
+    builds::Request,
+    dependencies::{Graph, waves},
+};
+
+/// Returns the wanted builds and those whose images they use, each behind its bases.
+///
+/// A base is built even if its service is not deployed. Its tag may be from another checkout, from a
+/// plan that was never applied, or from a release that was rolled back.
+pub(super) fn select(
+    mut requests: Vec<Request>,
+    project: &Project,
+    is_wanted: impl Fn(&Request) -> bool,
+) -> Vec<Request> {
+    let (mut named, mut assumed) = (Graph::new(), Graph::new());
+    for request in &requests {
+        let (inputs, name) = (Inputs::of(request), request.service.as_str());
+        let producers = |images: &BTreeSet<String>| -> BTreeSet<&str> {
+            let others = requests.iter().filter(|other| other.service != name);
+            others
+                .filter(|other| images.contains(&repository(&other.image)))
+                .map(|other| other.service.as_str())
+                .collect()
+        };
+        named.insert(name, producers(&inputs.images));
+
+        // If variables compose the name of a base image, only `depends_on` can tell which it is.
+        let mut images = inputs.images;
+        if inputs.has_computed_base {
+            let needed = project.services.0[name].depends_on.0.keys();
+            let needed = needed.filter_map(|key| project.services.0.get(key));
+            images.extend(needed.map(|service| repository(&service.image)));
+        }
+        assumed.insert(name, producers(&images));
+    }
+
+    // A service often depends on a migration whose image is built from its own.
+    let has_cycle = !waves(assumed.clone()).1.is_empty();
+    let graph = if has_cycle { named } else { assumed };
+    let wanted = requests.iter().filter(|request| is_wanted(request));
+    let mut pending: Vec<_> = wanted.map(|request| request.service.as_str()).collect();
+    let mut needed = BTreeSet::new();
+    while let Some(name) = pending.pop() {
+        if needed.insert(name) {
+            pending.extend(&graph[name]);
+        }
+    }
+
+    let order = waves(graph).0.into_iter().flatten();
+    let order: Vec<_> = order
+        .filter(|name| needed.contains(name))
+        .map(str::to_owned)
+        .collect();
+    requests.retain(|request| order.contains(&request.service));
+    requests.sort_by_cached_key(|request| order.iter().position(|name| *name == request.service));
+    requests
+}
+
+/// The images that a build may read.
+struct Inputs {
+    /// Without tags, because those are often variables.
+    images: BTreeSet<String>,
+    has_computed_base: bool,
+}
+
+impl Inputs {
+    fn of(request: &Request) -> Self {
+        let (args, mut has_computed_base) = (&request.args, false);
+        let dockerfile = args.dockerfile_text().replace("\\\n", " ");
+        let mut texts = Vec::new();
+        for line in dockerfile.lines().map(str::trim) {
+            let (instruction, rest) = line.split_once(char::is_whitespace).unwrap_or_default();
+            let mut words = rest.split_whitespace();
+            match instruction.to_uppercase().as_str() {
+                "FROM" => {
+                    let base = words
+                        .find(|word| !word.starts_with("--"))
+                        .unwrap_or_default();
+                    has_computed_base |= repository_of(base).contains('$');
+                    texts.push(base);
+                }
+                "ARG" => texts.extend(words.filter_map(value)),
+                "COPY" | "RUN" => {
+                    let flags = words.take_while(|word| word.starts_with("--"));
+                    let options = flags.flat_map(|flag| flag.split(','));
+                    texts.extend(options.filter_map(|option| Some(option.split_once("from=")?.1)));
+                }
+                _ => {}
+            }
+        }
+        texts.extend(args.build_arg.iter().filter_map(|pair| value(pair)));
+        let contexts = args.build_context.iter();
+        texts.extend(contexts.filter_map(|pair| value(pair)?.strip_prefix(IMAGE_SCHEME)));
+
+        // In `${BASE:-shop-base}`, the default is a candidate too.
+        let names = texts.into_iter().flat_map(|text| text.split(":-"));
+        let images = names.map(|name| repository(name.trim_matches(['"', '\'', '}'])));
+        Self {
+            images: images.collect(),
+            has_computed_base,
+        }
+    }
+}
+
+fn value(pair: &str) -> Option<&str> {
+    Some(pair.split_once('=')?.1)
+}
+
+/// Returns the same name for `shop`, `shop:1` and `docker.io/library/shop`.
+fn repository(image: &str) -> String {
+    let name = repository_of(image);
+    context_name(name).unwrap_or_else(|_| name.to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::{
+        tests::{OPTIONS, load},
+        translate::builds::requests,
+    };
+
+    /// Returns the builds that a deployment of `migrate` runs. `app` has these keys and this Dockerfile.
+    fn order(keys: &str, build: &str, dockerfile: &str) -> String {
+        let file = format!(
+            "services:
+  app: {{image: app, build: {{context: ., {build}}}, {keys}}}
+  base: {{image: 'shop-base:1', build: {{dockerfile_inline: FROM scratch}}}}
+  migrate: {{build: {{dockerfile_inline: FROM app}}}}"
+        );
+        let (_root, mut loaded) = load(&[("compose.yaml", &file), ("Dockerfile", dockerfile)]);
+        let builds = requests(&mut loaded, OPTIONS);
+        loaded.report.check().unwrap();
+        let builds = super::select(builds, &loaded.project, |own| own.service == "migrate");
+        let names: Vec<_> = builds.into_iter().map(|build| build.service).collect();
+        names.join(" ")
+    }
+
+    #[test]
+    fn an_image_is_built_after_those_that_it_reads() {
+        for (keys, build, dockerfile) in [
+            ("", "", "FROM shop-base:1"),
+            (
+                "",
+                "",
+                "from --platform=$P \\\r\n docker.io/library/shop-base:${TAG} AS a",
+            ),
+            ("", "", "FROM scratch\nCOPY --from=shop-base:1 /a /a"),
+            (
+                "",
+                "",
+                "FROM x\nRUN --mount=type=bind,from=shop-base:1,target=/a true",
+            ),
+            ("", "", "ARG BASE=\"shop-base:1\"\nFROM $BASE"),
+            ("", "", "FROM ${BASE:-shop-base:1}"),
+            ("", "args: [BASE=shop-base:1]", "ARG BASE\nFROM $BASE"),
+            ("", "additional_contexts: {b: 'service:base'}", "FROM b"),
+            ("depends_on: [base]", "", "ARG P=shop\nFROM ${P}-base:1"),
+            ("depends_on: [migrate]", "", "ARG B=shop-base:1\nFROM $B"),
+        ] {
+            let order = order(keys, build, dockerfile);
+            assert_eq!(order, "base app migrate", "{dockerfile}");
+        }
+    }
+
+    #[test]
+    fn a_file_that_has_the_name_of_an_image_is_no_input() {
+        let dockerfile = "# FROM shop-base\nFROM app\nCOPY shop-base myshop-migrate /";
+        assert_eq!(order("", "", dockerfile), "app migrate");
+    }
+}

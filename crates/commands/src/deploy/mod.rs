@@ -336,6 +336,7 @@ async fn offer(
     let report = urls::Report {
         checks: !args.no_check,
         visits: true,
+        is_rollback: args.rollback.is_some(),
         quiet: args.quiet,
     };
     apply(cx, proposal, consent, report)

@@ -76,10 +76,23 @@ pub struct Report {
     pub checks: bool,
     /// The check also requests the URLs from this machine.
     pub visits: bool,
+    /// Repeating the command would undo it, so an error must not suggest that.
+    pub is_rollback: bool,
     pub quiet: bool,
 }
 
 impl Report {
+    fn failure(self, condition: &str, advice: &str) -> Error {
+        let advice = if self.is_rollback {
+            "The rollback is complete: fix the cause above. Repeating --rollback would return to the version that you have left."
+        } else {
+            advice
+        };
+        Error::message(format!(
+            "The services are deployed, but not every {condition}. {advice}"
+        ))
+    }
+
     /// Starts from `known`, and reads the addresses again after a transient error.
     pub async fn print(self, cx: &Context, stack: &Stack<'_>, known: Result<Addresses>) -> Result {
         let mut known = Some(known);
@@ -106,8 +119,9 @@ async fn report_closed_ports(cx: &Context, closed: &[Problem], options: Report) 
     if closed.is_empty() || !options.checks || cx.nodes(&Filters::default()).await?.len() > 1 {
         return Ok(());
     }
-    Err(Error::message(
-        "The services are deployed, but not every port is published. Fix the cause above, or pass --no-check.",
+    Err(options.failure(
+        "port is published",
+        "Fix the cause above, or pass --no-check.",
     ))
 }
 
@@ -140,8 +154,9 @@ async fn report(cx: &Context, stack: &Stack<'_>, addresses: Addresses, options: 
     if report_routes(cx, &filters, routes, router, &private, options).await? || !options.checks {
         return Ok(());
     }
-    Err(Error::message(
-        "The services are deployed, but not every URL works. Fix the cause above, and run the same command again.\n\
+    Err(options.failure(
+        "URL works",
+        "Fix the cause above, and run the same command again.\n\
          If the new version is at fault, return to the previous one with: shoal deploy --rollback\n\
          If the URLs are not meant to work from this machine, pass --no-check.",
     ))
@@ -154,6 +169,7 @@ pub async fn check_host(cx: &Context, host: &str) -> Result<bool> {
     let options = Report {
         checks: true,
         visits: true,
+        is_rollback: false,
         quiet: false,
     };
     Ok(!routes.is_empty()
@@ -504,4 +520,23 @@ pub fn problems(
         Some(format!("{cause}. {next}."))
     };
     answers.iter().filter_map(problem).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Report;
+
+    #[test]
+    fn a_failed_check_after_a_rollback_does_not_suggest_repeating_it() {
+        for is_rollback in [false, true] {
+            let report = Report {
+                checks: true,
+                visits: true,
+                is_rollback,
+                quiet: false,
+            };
+            let error = report.failure("URL works", "Run it again.").to_string();
+            assert_eq!(error.contains("Run it again."), !is_rollback, "{error}");
+        }
+    }
 }

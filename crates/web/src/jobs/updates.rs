@@ -287,6 +287,7 @@ async fn check_urls(cx: &Context, run: &Run) -> Result {
     let report = urls::Report {
         checks: true,
         visits: run.is_local || run.viewer.role == AccessRole::Admin,
+        is_rollback: false,
         quiet: false,
     };
     Box::pin(report.print(cx, stack, urls::Addresses::read(cx, stack).await)).await

@@ -166,6 +166,7 @@ async fn deploy(cx: &Context, job: &Job, report: &RefCell<Report>) -> Result {
         super::urls::Report {
             checks: false,
             visits: false,
+            is_rollback: false,
             quiet: false,
         },
     )

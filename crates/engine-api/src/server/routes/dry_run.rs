@@ -18,9 +18,8 @@ use shoal_types::{
 
 use super::{
     host_paths,
-    named::{Resource, new_object, validated},
+    named::{Resource, is_same_stack, new_object, validated},
     route_labels,
-    secrets::{FileKind, is_same_stack},
     services::Resolve,
     stacks::lifetime_request,
 };
@@ -221,7 +220,7 @@ fn network(run: &mut DryRun, caller: &Caller, request: wire::NetworkCreate) -> A
 }
 
 /// Checks a secret or config, and adds its name to `replaced` if its content would change.
-fn file<K: FileKind>(
+fn file<K: Resource>(
     run: &mut DryRun,
     caller: &Caller,
     spec: wire::SecretSpec,
@@ -246,7 +245,7 @@ fn file<K: FileKind>(
         )));
     }
     let name = spec.name.clone();
-    let new = validated(<K as Resource>::update(&old, spec, true)?)?;
+    let new = validated(K::update(&old, spec, true)?)?;
     run.replace_named(K::erase(old), new)?;
     replaced.push(name);
     Ok(())

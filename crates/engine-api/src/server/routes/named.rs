@@ -2,14 +2,18 @@
 
 use axum::extract::Path;
 use http::StatusCode;
-use shoal_manager::{ControlError, State};
+use shoal_manager::{ControlError, State, access::ObjectKind, variables::pattern_for};
 use shoal_types::{
     Id,
-    object::{AnyNamed, Named, NamedKind},
+    object::{
+        AnyNamed, DEPLOYMENT_LABEL, File, HOLDER_LABEL, Kind, Named, NamedKind,
+        is_deployment_config, kind,
+    },
+    spec::stack_of,
 };
 
 use crate::{
-    convert::SpecError,
+    convert::{self, SpecError},
     server::{
         access::{auth::Caller, redact},
         backend::Backend,
@@ -22,22 +26,118 @@ use crate::{
     wire,
 };
 
-/// The API's representation of a kind of named object.
-pub(crate) trait Resource: NamedKind {
-    /// The filters that a list accepts, out of `names`, `name`, `id` and `label`.
-    const FILTERS: &'static [&'static str];
+/// Docker's name for Go templates, the only template driver.
+const GOLANG: &str = "golang";
 
-    fn create(id: Id<Self>, spec: wire::SecretSpec) -> ApiResult<Named<Self>>;
-    /// Returns the updated object. If it has another id, it replaces `old`. `replace` is the request's parameter of that
-    /// name.
-    fn update(old: &Named<Self>, spec: wire::SecretSpec, replace: bool) -> ApiResult<Named<Self>>;
-    fn inspect(object: &Named<Self>) -> wire::Secret;
-    /// Checks an object before it is created or updated.
-    fn admit(object: &Named<Self>) -> ApiResult<()>;
+/// The API's representation of a secret or config.
+pub(crate) trait Resource: NamedKind<Body = File> {
+    const IS_SECRET: bool = matches!(Self::KIND, Kind::Secret);
+    /// The filters that a list accepts.
+    const FILTERS: &'static [&'static str] = if Self::IS_SECRET {
+        &["names", "name", "id", "label"]
+    } else {
+        &["name", "id", "label"]
+    };
 
-    /// Returns the object as `caller` may see it, or `None` if it is hidden from the caller.
-    fn inspect_as(object: &Named<Self>, caller: &Caller) -> Option<wire::Secret>;
+    fn create(id: Id<Self>, spec: wire::SecretSpec) -> ApiResult<Named<Self>> {
+        if Self::IS_SECRET {
+            convert::only_empty(&spec.driver, "Driver", "there are no secret drivers")?;
+        }
+        let templated = match spec.templating.unwrap_or_default().name.as_str() {
+            "" => false,
+            GOLANG => true,
+            other => {
+                let message = format!("there is no template driver {other:?}; use {GOLANG}");
+                return Err(SpecError::invalid("Templating.Name", message).into());
+            }
+        };
+        let data = spec.data;
+        let mut object = Named::<Self>::new(id, spec.name, File { data, templated });
+        object.labels = spec.labels;
+        Ok(object)
+    }
+
+    /// New content replaces the object only with `replace`, or if both versions belong to one stack. Other objects keep
+    /// Docker's refusal, because clients such as Terraform expect an update to keep the id.
+    fn update(
+        old: &Named<Self>,
+        mut spec: wire::SecretSpec,
+        replace: bool,
+    ) -> ApiResult<Named<Self>> {
+        let keeps_name = spec.name.is_empty() || spec.name == old.name;
+        // Docker's clients omit the data when they update only the labels.
+        let keeps_data = spec.data == old.body.data || (spec.data.is_empty() && !replace);
+        if keeps_name && keeps_data {
+            let mut updated = old.clone();
+            updated.labels = spec.labels;
+            return Ok(updated);
+        }
+        if !(keeps_name && (replace || is_same_stack(&old.labels, &spec.labels))) {
+            let reason = "only updates to Labels are allowed";
+            let message = wire::docker_phrases::rpc_error("InvalidArgument", reason);
+            return Err(ApiError::bad_request(message).with_code(wire::ErrorCode::ImmutableContent));
+        }
+        spec.name.clone_from(&old.name);
+        Self::create(Id::from_random(rand::random()), spec)
+    }
+
+    /// A rollback would run a config with these labels as a recorded deployment.
+    fn admit(object: &Named<Self>) -> ApiResult<()> {
+        if Self::IS_SECRET || !is_deployment_config(&object.labels) {
+            return Ok(());
+        }
+        let message =
+            format!("the labels {DEPLOYMENT_LABEL} and {HOLDER_LABEL} are reserved: remove them");
+        Err(ApiError::bad_request(message).with_field("Labels"))
+    }
+
+    /// Omits the data of a config unless the caller may see credentials. The records of `shoal deploy` contain environments.
+    fn inspect_as(object: &Named<Self>, caller: &Caller) -> Option<wire::Secret> {
+        let kind = if Self::IS_SECRET {
+            ObjectKind::Secret
+        } else {
+            ObjectKind::Config
+        };
+        let is_visible = caller.sees_object(kind, &object.name, &object.labels)
+            || caller
+                .stack()
+                .is_some_and(|stack| pattern_for(object, stack).is_some());
+        let mut shown = is_visible.then(|| Self::inspect(object))?;
+        if !caller.sees_secrets() {
+            shown.spec.data.clear();
+        }
+        redact::labels(caller, &mut shown.spec.labels);
+        Some(shown)
+    }
+
+    /// Omits the data of a secret.
+    fn inspect(object: &Named<Self>) -> wire::Secret {
+        let File { data, templated } = &object.body;
+        wire::Secret {
+            id: object.id.to_string(),
+            version: convert::version(&object.meta),
+            created_at: convert::created(&object.meta),
+            updated_at: convert::updated(&object.meta),
+            spec: wire::SecretSpec {
+                name: object.name.clone(),
+                labels: object.labels.clone(),
+                data: if Self::IS_SECRET {
+                    Vec::new()
+                } else {
+                    data.clone()
+                },
+                driver: None,
+                templating: templated.then(|| wire::DriverConfig {
+                    name: GOLANG.to_owned(),
+                    options: wire::Map::new(),
+                }),
+            },
+        }
+    }
 }
+
+impl Resource for kind::Secret {}
+impl Resource for kind::Config {}
 
 pub(crate) async fn list<K: Resource>(
     backend: Backend,
@@ -170,4 +270,54 @@ fn refuse_variable<K: NamedKind>(object: &Named<K>) -> ApiResult<()> {
         "this secret holds the variable {}: change it with shoal project env",
         variable.name
     )))
+}
+
+/// Returns whether both sets of labels name the same stack.
+pub(super) fn is_same_stack(old: &wire::Map, new: &wire::Map) -> bool {
+    stack_of(old).is_some() && stack_of(old) == stack_of(new)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn by_default_a_config_can_be_replaced_only_by_its_stack() {
+        let spec = |stack: &str, data: &str| wire::SecretSpec {
+            name: "c".to_owned(),
+            labels: (!stack.is_empty())
+                .then(|| ("com.docker.stack.namespace".to_owned(), stack.to_owned()))
+                .into_iter()
+                .collect(),
+            data: data.into(),
+            ..wire::SecretSpec::default()
+        };
+        // In the last column, `None` means that the update is refused.
+        for (before, after, data, replace, is_replaced) in [
+            ("a", "a", "new", false, Some(true)),
+            ("a", "a", "old", true, Some(false)),
+            ("a", "a", "", false, Some(false)),
+            ("a", "a", "", true, Some(true)),
+            ("a", "b", "new", false, None),
+            ("", "a", "new", false, None),
+            ("", "", "new", false, None),
+            ("", "", "new", true, Some(true)),
+        ] {
+            let old = kind::Config::create(Id::from_random([1; 17]), spec(before, "old")).unwrap();
+            let new = kind::Config::update(&old, spec(after, data), replace).ok();
+            let case = format!("{before:?} {after:?} {data:?} {replace}");
+            assert_eq!(new.map(|new| new.id != old.id), is_replaced, "{case}");
+        }
+    }
+
+    #[test]
+    fn inspect_shows_config_data_but_hides_secret_data() {
+        let body = include_bytes!("../../../testdata/04_secrets_create.json");
+        let spec: wire::SecretSpec = wire::json::from_slice(body).unwrap();
+        let secret = kind::Secret::create(Id::from_random([1; 17]), spec.clone()).unwrap();
+        assert_eq!(secret.body, File::new("s\n"));
+        assert_eq!(kind::Secret::inspect(&secret).spec.data, b"");
+        let config = kind::Config::create(Id::from_random([1; 17]), spec).unwrap();
+        assert_eq!(kind::Config::inspect(&config).spec.data, b"s\n");
+    }
 }

@@ -16,7 +16,7 @@ use std::{
 
 use shoal_manager::{
     Control, ControlError, DataKey, Founding, InitOptions, LivenessConfig, Manager, ManagerConfig,
-    RaftTuning, State, Tuning,
+    RaftTuning, State, Tuning, projects::holds::OnHold,
 };
 use shoal_transport::{identity::NodeKey, session};
 use shoal_types::{
@@ -255,7 +255,10 @@ async fn change(control: &Control, id: ServiceId, edit: impl Fn(&mut ServiceSpec
         let service = state.service(&id).expect("the service exists");
         let mut spec = service.spec.clone();
         edit(&mut spec);
-        match control.update_service(id, service.meta.version, spec).await {
+        match control
+            .update_service(id, service.meta.version, spec, OnHold::Keep)
+            .await
+        {
             Ok(_) => return,
             // The leader wrote its progress meanwhile.
             Err(ControlError::OutOfSequence { .. }) => {}
@@ -486,7 +489,7 @@ async fn wrong_requests_change_nothing_and_say_why() {
     );
     let stale = shoal_types::Version(1);
     let error = control
-        .update_service(id, stale, spec("web", 1))
+        .update_service(id, stale, spec("web", 1), OnHold::Keep)
         .await
         .unwrap_err();
     assert_eq!(error.to_string(), "update out of sequence");
@@ -494,7 +497,7 @@ async fn wrong_requests_change_nothing_and_say_why() {
     global.mode = ServiceMode::Global;
     let version = before.service(&id).unwrap().meta.version;
     let error = control
-        .update_service(id, version, global)
+        .update_service(id, version, global, OnHold::Keep)
         .await
         .unwrap_err();
     assert!(

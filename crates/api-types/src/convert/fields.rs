@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use shoal_types::{
     object::Meta,
-    spec::{ServiceMode, check_name_in, stack_of},
+    spec::{check_name_in, stack_of},
 };
 
 use super::error::{Result, SpecError};
@@ -54,11 +54,4 @@ pub fn dns_name(name: &str, labels: &BTreeMap<String, String>) -> Result<()> {
 /// Converts to Go's `int64`, saturating.
 pub fn signed(value: u64) -> i64 {
     i64::try_from(value).unwrap_or(i64::MAX)
-}
-
-pub fn is_job(mode: ServiceMode) -> bool {
-    matches!(
-        mode,
-        ServiceMode::ReplicatedJob { .. } | ServiceMode::GlobalJob
-    )
 }

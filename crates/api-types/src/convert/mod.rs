@@ -27,7 +27,7 @@ pub use self::{
     attachment::{Resolve, interface_sysctls, service_warnings},
     auto_rollback::AutoRollback,
     error::{Result, SpecError, with_field},
-    fields::{created, dns_name, duration, is_job, nanos, only_empty, signed, updated, version},
+    fields::{created, dns_name, duration, nanos, only_empty, signed, updated, version},
     fork::{fork_network, fork_service},
     mount::{mount, tmpfs_option},
     normalize::kept_spec,

@@ -19,7 +19,7 @@ use super::{
     container::container_spec,
     container_options,
     error::{Result, SpecError},
-    fields::{dns_name, duration, is_job, only_empty},
+    fields::{dns_name, duration, only_empty},
     options,
     schedule::schedule,
     service_out::service_spec_out,
@@ -41,7 +41,7 @@ pub fn service_spec(
         dns_name(&spec.name, &spec.labels)?;
     }
     let mode = mode(&spec.mode)?;
-    let job = is_job(mode);
+    let job = mode.is_job();
     let jobs_do_not_update = "update configuration is not allowed for jobs";
     if job && spec.update_config.is_some() {
         return Err(SpecError::invalid("UpdateConfig", jobs_do_not_update));

@@ -12,7 +12,7 @@ use shoal_types::{
 
 use super::{
     client_diff,
-    fields::{created, is_job, nanos, signed, updated, version},
+    fields::{created, nanos, signed, updated, version},
     mount::mount_out,
 };
 use crate::wire;
@@ -24,7 +24,7 @@ pub fn service(
     defaults: bool,
     prefix: &dyn Fn(NetworkId) -> u8,
 ) -> wire::Service {
-    let job = is_job(service.spec.mode);
+    let job = service.spec.mode.is_job();
     wire::Service {
         id: service.id.to_string(),
         version: version(&service.meta),
@@ -76,7 +76,7 @@ pub fn job_status(service: &Service) -> wire::JobStatus {
 }
 
 pub fn service_spec_out(spec: &ServiceSpec, defaults: bool) -> wire::ServiceSpec {
-    let job = is_job(spec.mode);
+    let job = spec.mode.is_job();
     let shown = wire::ServiceSpec {
         name: spec.name.clone(),
         labels: spec.labels.clone(),

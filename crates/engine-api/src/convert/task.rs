@@ -1,7 +1,7 @@
 //! Converts tasks to Docker's JSON.
 
 use shoal_api_types::convert::{
-    created, generic_resources, is_job, port_config, task_spec_out, updated, version,
+    created, generic_resources, port_config, task_spec_out, updated, version,
 };
 use shoal_types::{
     NetworkId,
@@ -18,7 +18,7 @@ pub(crate) fn task<'a>(
     mode: Option<ServiceMode>,
     network: &dyn Fn(NetworkId) -> Option<&'a Network>,
 ) -> wire::Task {
-    let job = mode.is_some_and(is_job);
+    let job = mode.is_some_and(ServiceMode::is_job);
     let status = &task.status;
     wire::Task {
         id: task.id.to_string(),

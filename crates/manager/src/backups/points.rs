@@ -4,7 +4,6 @@
 //! `point.json` names the backups of the volumes. `node` must be the leader's own node, because
 //! the repository holds secrets.
 
-use shoal_raft_store::State;
 use shoal_types::{
     NodeId,
     object::Sensitive,
@@ -12,8 +11,8 @@ use shoal_types::{
 };
 
 use super::{repository_at, run_id};
-pub(crate) use crate::recovery::archive::read_point as read;
-use crate::{hub::Hub, recovery::archive};
+use crate::hub::Hub;
+pub(crate) use crate::recovery::archive::{load_images, read_point as read};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct SavedPoint {
@@ -46,15 +45,4 @@ pub(crate) async fn list(
         },
     });
     Ok(points.collect())
-}
-
-/// Stores the images of the point `id` on `node`. `saved` has the point's objects.
-pub(crate) async fn load_images(
-    hub: &Hub,
-    node: NodeId,
-    repository: Repository,
-    id: &str,
-    saved: &State,
-) -> Result<(), String> {
-    archive::load_images(hub, node, repository, id.to_owned(), saved).await
 }

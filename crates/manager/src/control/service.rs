@@ -31,19 +31,8 @@ impl Control {
         Ok(id)
     }
 
-    /// Replaces the spec of the service if it is still at `version`.
+    /// Replaces the spec of the service if it is still at `version`, and may release a held one.
     pub async fn update_service(
-        &self,
-        id: ServiceId,
-        version: Version,
-        spec: ServiceSpec,
-    ) -> Result<Applied, ControlError> {
-        self.update_held_service(id, version, spec, OnHold::Keep)
-            .await
-    }
-
-    /// Like [`Self::update_service`], and may release the service in the same command.
-    pub async fn update_held_service(
         &self,
         id: ServiceId,
         version: Version,

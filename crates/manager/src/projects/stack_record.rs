@@ -3,12 +3,10 @@
 use std::sync::Arc;
 
 use shoal_raft_store::{Change, State};
-use shoal_types::{
-    NodeId,
-    object::{Expiry, Fork, NodeState, Project, StackRemoval, project::ProjectState},
-};
+use shoal_types::object::{Expiry, Fork, Project, StackRemoval, project::ProjectState};
 
 use crate::ControlError;
+pub use crate::volumes::nodes::is_lost as is_down;
 
 /// The maximum number of temporary projects that tokens and deployments can cause.
 const MAX_RECORDS: usize = 1000;
@@ -82,10 +80,4 @@ pub(super) fn in_progress<'a>(
     let removal = stored.body.removal.as_deref()?;
     (!removal.is_finished && state.services_in_stack(stack).next().is_none())
         .then_some((stored, removal))
-}
-
-pub fn is_down(state: &State, node: NodeId) -> bool {
-    state
-        .node(&node)
-        .is_none_or(|node| node.status.state == NodeState::Down)
 }

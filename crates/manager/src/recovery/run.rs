@@ -273,7 +273,7 @@ impl Run<'_> {
                     hub,
                     self.node,
                     repository,
-                    &project.backup.id,
+                    project.backup.id.clone(),
                     &project.saved,
                 );
                 loaded.await.map_err(|error| {

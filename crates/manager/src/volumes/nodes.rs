@@ -61,7 +61,7 @@ pub(crate) fn has_image(state: &State, name: &str) -> bool {
     copy.is_some_and(|copy| copy.is_image)
 }
 
-pub(crate) fn is_lost(state: &State, node: NodeId) -> bool {
+pub fn is_lost(state: &State, node: NodeId) -> bool {
     let node = state.node(&node);
     node.is_none_or(|node| node.status.state == NodeState::Down)
 }

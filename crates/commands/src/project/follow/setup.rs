@@ -85,7 +85,7 @@ impl<'a> Setup<'a> {
         let Some(access) = status.access else {
             if has_paths || args.with_registry_auth || args.source.is_none() {
                 return Err(CliError::message(
-                    "run the command as an administrator, with release 0.6.0 on every node. An older cluster needs the URL, and stores no files or logins",
+                    "run the command as an administrator, or give the URL and store no files or logins",
                 ));
             }
             return Ok(setup);

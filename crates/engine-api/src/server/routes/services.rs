@@ -152,7 +152,7 @@ pub(super) fn status_of<'a>(
     service: &Service,
     tasks: impl Iterator<Item = &'a std::sync::Arc<shoal_types::object::Task>>,
 ) -> wire::ServiceStatus {
-    let is_job = convert::is_job(service.spec.mode);
+    let is_job = service.spec.mode.is_job();
     let current = tasks.filter(|task| {
         if service.spec.extensions.schedule.is_some() {
             task.extensions.run == service.extensions.runs.last
@@ -240,7 +240,7 @@ pub(crate) async fn create(
     add_login(&state, &headers, None, &mut spec);
     super::stacks::admit(&backend, &caller, &state, &spec).await?;
     let id = match holds::of_creation(&query)? {
-        Some(hold) => Box::pin(backend.manager()?.create_held_service(spec, &hold)).await?,
+        Some(hold) => Box::pin(manager.create_held_service(spec, &hold)).await?,
         None => manager.create_service(spec).await?,
     };
     let created = wire::ServiceCreated {
@@ -354,12 +354,8 @@ pub(crate) async fn update(
         }
         caller.complete(&state, Some(&service.spec), &mut spec);
         add_login(&state, &headers, Some(&service.spec), &mut spec);
-        if service.extensions.held.is_some() {
-            let (control, on_hold) = (backend.manager()?, holds::of_update(&query)?);
-            Box::pin(control.update_held_service(service.id, version, spec, on_hold)).await?;
-        } else {
-            manager.update_service(service.id, version, spec).await?;
-        }
+        let on_hold = holds::of_update(&query)?;
+        Box::pin(manager.update_service(service.id, version, spec, on_hold)).await?;
     }
     Ok(Json(wire::ServiceUpdated { warnings }))
 }

@@ -239,7 +239,8 @@ impl Control {
             &plan.loaded.backup,
             self.point_repository(&state, stack),
         ) {
-            let images = backups::points::load_images(&self.hub, node, repository, id, saved);
+            let images =
+                backups::points::load_images(&self.hub, node, repository, id.to_owned(), saved);
             images
                 .await
                 .map_err(|error| unreadable(&plan.point, &error))?;

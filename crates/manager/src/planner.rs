@@ -42,7 +42,7 @@ use crate::{
     IdMap,
     allocate::Allocator,
     draft::Draft,
-    orchestrate::{self, Action, ServiceView},
+    orchestrate::{self, Action, ServiceView, stop_order},
     root_rotation,
     schedule::{NodeIndex, Placer},
     usage::ClusterUsage,
@@ -96,6 +96,8 @@ pub struct Planner {
     ran: BTreeMap<TaskId, Duration>,
     /// Services that need more changes than fit in the current pass.
     unfinished: BTreeSet<ServiceId>,
+    /// The services that wait for their dependants to stop, each with the start of its wait.
+    postponed: BTreeMap<ServiceId, Timestamp>,
     /// The tasks of the last plan and their services, kept until the plan is committed or rejected.
     tentative: Vec<(TaskId, ServiceId)>,
     /// The services and nodes that the last plan processed.
@@ -326,6 +328,7 @@ impl Planner {
             self.plan_routers(&mut draft);
         }
         self.take_due_alarms(now);
+        self.services.extend(self.postponed.keys());
         for stack in std::mem::take(&mut self.stacks) {
             self.services.extend(
                 draft
@@ -424,6 +427,7 @@ impl Planner {
         rng: &mut impl Rng,
     ) {
         let tasks: Vec<Arc<Task>> = draft.state.tasks_of(id).cloned().collect();
+        let since = self.postponed.remove(&id).unwrap_or(draft.now);
         let Some(service) = draft.state.service(&id).cloned() else {
             self.set_alarm(id, None);
             let plan = orchestrate::decide_removed(&tasks);
@@ -441,7 +445,7 @@ impl Planner {
             id,
             orchestrate::relief::is_stateless(&draft.state, &service),
         );
-        let plan = orchestrate::decide(&ServiceView {
+        let view = ServiceView {
             state: &draft.state,
             service: &service,
             tasks,
@@ -449,7 +453,14 @@ impl Planner {
             clock_stable_since: self.clock_stable_since.unwrap_or(draft.now),
             ran: &self.ran,
             max_new_tasks: CHANGES_PER_PASS,
-        });
+        };
+        let plan = orchestrate::decide(&view);
+        let end = stop_order::delay_of_plan(&view, &plan).map(|delay| since.after(delay));
+        if end.is_some_and(|end| draft.now < end) {
+            self.postponed.insert(id, since);
+            return self.set_alarm(id, end);
+        }
+
         self.set_alarm(id, plan.wake_at);
         if plan.unfinished {
             self.unfinished.insert(id);

@@ -365,7 +365,7 @@ async fn perform(
         Phase::Finish => {
             output::note("Waiting for the services");
             for lease in leases {
-                adopt::finish(lease).boxed_local().await?;
+                adopt::finish(lease, None).boxed_local().await?;
             }
             host.ask(&Request::Finish(names)).await?;
         }

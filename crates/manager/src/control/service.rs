@@ -8,11 +8,13 @@ use shoal_types::{
     object::{RunStep, UpdateState, UpdateStatus},
     spec::{ServiceSpec, stack_of},
 };
+use tokio::time::timeout;
 
 use super::{error::ControlError, handle::Control, validate};
 use crate::{
     allocate,
     confine::inherit_mark,
+    orchestrate::stop_order,
     projects::{
         checks::unmounted,
         follow,
@@ -136,6 +138,12 @@ impl Control {
         let service = state.service(&id).map(AsRef::as_ref);
         let ended = service.filter(|own| unmounted::is_ended(&state, own, |_| true));
         self.keep_databases(&state, ended).await?;
+
+        let delay = |state: &State| stop_order::delay_of_removal(state, state.service(&id)?);
+        if let Some(limit) = delay(&state) {
+            let mut states = self.store.watch();
+            drop(timeout(limit, states.wait_for(|state| delay(state).is_none())).await);
+        }
 
         if self.lease.is_none() {
             crate::backups::commit(&self.store, &|state| Ok(follow::before_removal(state, id)))

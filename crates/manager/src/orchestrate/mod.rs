@@ -15,6 +15,7 @@ pub(crate) mod relief;
 mod replicated;
 mod restart;
 mod slot;
+pub(crate) mod stop_order;
 mod unready;
 mod update;
 mod view;
@@ -56,11 +57,8 @@ pub(crate) fn decide(view: &ServiceView<'_>) -> ServicePlan {
 }
 
 fn decide_tasks(view: &ServiceView<'_>) -> ServicePlan {
-    let restore =
-        stack_of(&view.service.spec.labels).and_then(|stack| view.state.restore_of(stack));
     // The finished tasks of a job are the history of its runs.
-    let is_held_job = view.service.is_held() && view.service.spec.mode.is_job();
-    if is_held_job || restore.is_some_and(|own| own.progress.stops_project()) {
+    if is_stopped_by_restore(view) || (view.service.is_held() && view.service.spec.mode.is_job()) {
         return decide_stopped(view);
     }
     if view.service.is_held() {
@@ -131,6 +129,13 @@ fn decide_tasks(view: &ServiceView<'_>) -> ServicePlan {
     unready::decide(view, &selection.kept, &mut plan);
     reap::decide(view, &selection.kept, &mut plan);
     plan
+}
+
+/// Returns whether a restore has stopped the service's project.
+fn is_stopped_by_restore(view: &ServiceView<'_>) -> bool {
+    let stack = stack_of(&view.service.spec.labels);
+    let restore = stack.and_then(|stack| view.state.restore_of(stack));
+    restore.is_some_and(|own| own.progress.stops_project())
 }
 
 /// Empties the slots that have a task. Finished slots stay, so that no migration runs again if the

@@ -78,6 +78,7 @@ pub(super) fn in_progress<'a>(
 ) -> Option<(&'a Project, &'a StackRemoval)> {
     let stored = record(state, stack).filter(|stored| is_current(state, stored))?;
     let removal = stored.body.removal.as_deref()?;
-    (!removal.is_finished && state.services_in_stack(stack).next().is_none())
-        .then_some((stored, removal))
+    let is_deployed_again =
+        !removal.has_services && state.services_in_stack(stack).next().is_some();
+    (!removal.is_finished && !is_deployed_again).then_some((stored, removal))
 }

@@ -2,7 +2,7 @@
 
 use futures_util::{FutureExt as _, future::LocalBoxFuture};
 use serde_json::Value;
-use shoal_api_types::wire::{DeploymentDetails, LeaseRelease, LeaseSpec};
+use shoal_api_types::wire::{DeploymentDetails, LeaseRelease, LeaseSpec, Recipe};
 use shoal_types::object::project::Action;
 
 use crate::{
@@ -72,7 +72,7 @@ pub fn execute<'a>(
 }
 
 /// Waits for the stack's services, and records them as a deployment.
-pub async fn finish(lease: &Lease) -> Result {
+pub async fn finish(lease: &Lease, recipe: Option<Recipe>) -> Result {
     let (cx, stack) = (&lease.cx, Stack(&lease.spec.name));
     let services = survey::snapshot(cx, &stack).await?.services;
     let mut plan = Plan::default();
@@ -88,7 +88,13 @@ pub async fn finish(lease: &Lease) -> Result {
         .filter(|service| !spec::runs_once(&service.spec));
     let names: Vec<String> = lasting.map(|service| service.spec.name.clone()).collect();
     lease
-        .commit(&names, LeaseRelease::default())
+        .commit(
+            &names,
+            LeaseRelease {
+                recipe,
+                ..LeaseRelease::default()
+            },
+        )
         .await
         .map(drop)
 }

@@ -24,6 +24,7 @@ use crate::{
     },
     plan::{
         hazards::{servers, view::View},
+        recipe,
         rename::{
             facts::Facts,
             host_paths,
@@ -208,7 +209,12 @@ async fn perform(
         .await?;
         retry(cx, async |_| read(cx, facts).await).await?;
     }
-    Box::pin(adopt::finish(if request.is_undo { old } else { new })).await
+    if request.is_undo {
+        return Box::pin(adopt::finish(old, None)).await;
+    }
+    let earlier = facts.old.recipe.as_ref();
+    let recipe = earlier.map(|earlier| recipe::renamed(earlier, &facts.names().services));
+    Box::pin(adopt::finish(new, recipe)).await
 }
 
 async fn check_names(api: &Client, old: &str, new: &str) -> Result {

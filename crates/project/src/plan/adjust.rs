@@ -194,7 +194,12 @@ fn stop(survey: &Survey) -> Result<Plan> {
     };
 
     let (mut plan, mut stopping) = (Plan::default(), Vec::<&Service>::new());
-    for old in in_order(survey).into_iter().rev() {
+    let mut services = in_order(survey);
+    services.reverse();
+    recipe::dependants_first(survey.history.recipe.as_ref(), &mut services, |own| {
+        &own.spec.name
+    });
+    for old in services {
         let name = &old.spec.name;
 
         if old.spec.runs_when_updated() && has_task(survey, old) {
@@ -207,8 +212,6 @@ fn stop(survey: &Survey) -> Result<Plan> {
             continue;
         }
 
-        let clients = stopping.extract_if(.., |other| dependencies(survey, other).contains(name));
-        plan.steps.extend(clients.map(wait));
         if !old.is_held() {
             plan.steps
                 .push(Step::hold(Some(old), old.spec.clone(), Hold::Stopped));

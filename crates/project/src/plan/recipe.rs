@@ -1,6 +1,6 @@
 //! What a deployment from files does for image updates: it stores a recipe, and keeps their images.
 
-use std::collections::BTreeMap;
+use std::{cmp::Reverse, collections::BTreeMap};
 
 use serde::{Deserialize, Serialize};
 use shoal_api_types::wire::{Map, Recipe, RecipeService, ServiceSpec};
@@ -18,7 +18,7 @@ use crate::{
         program::Image,
         spec::IMAGE,
     },
-    translate::one_shot::may_be_migration,
+    translate::{dependencies::waves, one_shot::may_be_migration},
 };
 
 pub(crate) const SCOPES: [(&str, PointScope); 3] = [
@@ -66,6 +66,52 @@ pub(crate) fn dependencies(entry: &RecipeService) -> Vec<Dependency> {
             is_required: true,
         });
     all.collect()
+}
+
+/// Puts each service before those that it depends on, and otherwise keeps the order. The leader
+/// then delays the stop of a service until its dependants have ended.
+pub(crate) fn dependants_first<T>(
+    recipe: Option<&Recipe>,
+    services: &mut [T],
+    name: fn(&T) -> &str,
+) {
+    let Some(all) = recipe.map(|recipe| &recipe.services) else {
+        return;
+    };
+    let graph = all.iter().map(|(own, entry)| {
+        let needed = dependencies(entry).into_iter();
+        let known = needed.filter_map(|other| Some(all.get_key_value(&other.service)?.0.as_str()));
+        (own.as_str(), known.collect())
+    });
+    let (waves, _cycles) = waves(graph.collect());
+    services.sort_by_cached_key(|service| {
+        let wave = waves.iter().position(|wave| wave.contains(&name(service)));
+        Reverse(wave.unwrap_or_default())
+    });
+}
+
+/// Returns the recipe for a project's new name, which keeps its dependencies known until its next
+/// deployment. `names` has the new name of each service.
+pub(crate) fn renamed(old: &Recipe, names: &Map) -> Recipe {
+    let services = old.services.iter().filter_map(|(name, entry)| {
+        let mut settings = Settings::of(entry)?;
+        let servers = settings.servers.iter();
+        let servers =
+            servers.filter_map(|(name, is_healthy)| Some((names.get(name)?.clone(), *is_healthy)));
+        settings.servers = servers.collect();
+        let migrations = entry.migrations.iter().filter_map(|name| names.get(name));
+        let entry = RecipeService {
+            migrations: migrations.cloned().collect(),
+            settings: serde_json::json!(settings).to_string(),
+            ..RecipeService::default()
+        };
+        Some((names.get(name)?.clone(), entry))
+    });
+    Recipe {
+        restore_points: old.restore_points.clone(),
+        services: services.collect(),
+        ..Recipe::default()
+    }
 }
 
 /// Returns the recipe of a deployment. With `is_partial`, `desired` has only some of the services.

@@ -29,13 +29,16 @@ impl Expiry {
     pub const MAX: Duration = Duration::from_hours(365 * 24);
 }
 
-/// The progress of a removal. The stack's services are already gone.
+/// The progress of a removal.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct StackRemoval {
     /// Identifies the removal. Logs from before this time belong to the removed stack.
     pub started_at: Timestamp,
     pub data: StackData,
+    /// Some services are still kept for the running tasks that depend on them.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub has_services: bool,
     /// 0 while the tasks stop. It rises whenever all nodes must be asked again.
     pub sweep: u32,
     /// The nodes that have not completed this sweep, each with its last error or an empty string.

@@ -1,6 +1,9 @@
 //! The stored data of image updates. It is JSON, so its types can gain fields.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use serde::{Deserialize, Serialize};
 
@@ -97,6 +100,30 @@ pub struct Recipe {
     pub token: Option<Id<kind::Token>>,
 }
 
+impl Recipe {
+    /// Returns the services that depend on `name`, directly or through others. Those that form a
+    /// cycle with it are left out, so that no two services wait for each other.
+    pub fn dependants(&self, name: &str) -> BTreeSet<String> {
+        let mut edges = Vec::new();
+        for (own, entry) in &self.services {
+            let all = entry.servers().into_iter().chain(entry.migrations.clone());
+            edges.extend(all.map(|other| [own.clone(), other]));
+        }
+        let reachable = |from: usize| {
+            let (mut found, mut pending) = (BTreeSet::new(), vec![name]);
+            while let Some(current) = pending.pop() {
+                let next = edges.iter().filter(|edge| edge[from] == current);
+                let next = next.map(|edge| edge[1 - from].as_str());
+                pending.extend(next.filter(|other| found.insert(*other)));
+            }
+            found
+        };
+        let (dependencies, dependants) = (reachable(0), reachable(1));
+        let others = dependants.difference(&dependencies);
+        others.map(|name| (*name).to_owned()).collect()
+    }
+}
+
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct RecipeService {
@@ -108,6 +135,16 @@ pub struct RecipeService {
     pub image: String,
     /// A hash of the rest of its container spec at that time.
     pub fingerprint: String,
+}
+
+impl RecipeService {
+    /// Returns the dependencies other than migrations.
+    pub fn servers(&self) -> Vec<String> {
+        let settings: serde_json::Value =
+            serde_json::from_str(&self.settings.0).unwrap_or_default();
+        let servers = settings["servers"].as_object().into_iter().flatten();
+        servers.map(|(name, _)| name.clone()).collect()
+    }
 }
 
 /// What the leaders have seen in the registries of a project.
@@ -156,4 +193,36 @@ pub enum CandidateStage {
     /// Its update has failed, or has a hazard.
     #[serde(other)]
     Refused,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn dependants_include_indirect_ones_but_no_cycle() {
+        let entry = |name: &str, server: &str| {
+            let settings = Sensitive(format!(r#"{{"servers": {{"{server}": false}}}}"#));
+            (
+                name.to_owned(),
+                RecipeService {
+                    settings,
+                    ..RecipeService::default()
+                },
+            )
+        };
+        let edges = [
+            ("web", "api"),
+            ("api", "db"),
+            ("db", "twin"),
+            ("twin", "db"),
+        ];
+        let recipe = Recipe {
+            services: edges.map(|(own, other)| entry(own, other)).into(),
+            ..Recipe::default()
+        };
+
+        assert_eq!(Vec::from_iter(recipe.dependants("db")), ["api", "web"]);
+        assert!(recipe.dependants("web").is_empty());
+    }
 }

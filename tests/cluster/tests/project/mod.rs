@@ -29,6 +29,7 @@ mod preview_removal;
 mod previews;
 mod random;
 mod rename;
+mod stop_order;
 mod takeover;
 mod teams_slow;
 mod variable_lifetime;

@@ -91,9 +91,9 @@ pub(super) fn all<'a>(state: &'a State, stack: &str, request: &Request) -> Vec<S
             .get(&name)
             .cloned()
             .or_else(|| {
-                let settings: serde_json::Value =
-                    serde_json::from_str(&recipe.as_ref()?.services.get(&name)?.settings.0).ok()?;
-                Some(settings["servers"].as_object()?.keys().cloned().collect())
+                Some(FromIterator::from_iter(
+                    recipe.as_ref()?.services.get(&name)?.servers(),
+                ))
             })
             .unwrap_or_default();
         let (mentioned, is_database): (BTreeSet<_>, _) = (

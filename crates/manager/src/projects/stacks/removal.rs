@@ -16,6 +16,7 @@ use super::inventory;
 use crate::{
     ControlError,
     draft::Draft,
+    orchestrate::stop_order,
     projects::{
         activity, holds,
         stack_record::{check_room, epoch, expires, forget, in_progress, is_down, update},
@@ -138,20 +139,9 @@ pub(super) fn start(state: &State, stack: &str, cause: Option<String>) -> Vec<Ch
             ..StackRemoval::default()
         },
     );
-    for service in inventory::services(state, stack) {
-        step.remove(
-            format!("service {}", service.spec.name),
-            Change::RemoveService { id: service.id },
-        );
-    }
+    step.remove_services(state, stack);
     step.remove_all::<kind::Lease>(state, stack);
-    step.remove_all::<kind::Deployment>(state, stack);
     step.remove_all::<kind::LocalPoint>(state, stack);
-    // A failed copy has created none, and the next attempt needs the preview's own values.
-    if step.removal.cause.is_none() || fork.is_none_or(|fork| fork.phase != ForkPhase::Copying) {
-        step.remove_all::<kind::Secret>(state, stack);
-        step.remove_all::<kind::Config>(state, stack);
-    }
     // The next preview may use the same host paths.
     if expires(state, stack) {
         step.forget_paths(state, stack, Path::is_absolute);
@@ -182,6 +172,16 @@ pub(super) fn advance(
     idle: Duration,
 ) -> Vec<Change> {
     let stack = stored.name.as_str();
+    if removal.has_services && in_progress(state, stack).is_some() {
+        let mut step = Step::new(state, removal.clone());
+        step.remove_services(state, stack);
+        let mut changes = update(state, stack, |own| {
+            own.removal = Some(Box::new(step.removal));
+        });
+        changes.extend(step.draft.into_changes());
+        return changes;
+    }
+
     let is_fork = state.fork_of(stack).is_some();
     if is_fork && inventory::has_services(state, stack) {
         // A write has raced with the removal.
@@ -324,6 +324,33 @@ impl Step {
                 .insert(object, "it is still in use".to_owned());
         } else {
             self.list(object);
+        }
+    }
+
+    /// Removes the services that no running task depends on. The history, which has the
+    /// dependencies, and the files of the tasks follow the last service.
+    fn remove_services(&mut self, state: &State, stack: &str) {
+        self.removal.has_services = false;
+        for service in inventory::services(state, stack) {
+            if stop_order::is_needed(state, service) {
+                self.removal.has_services = true;
+                continue;
+            }
+            let change = Change::RemoveService { id: service.id };
+            self.remove(format!("service {}", service.spec.name), change);
+        }
+        if self.removal.has_services {
+            return;
+        }
+
+        self.remove_all::<kind::Deployment>(state, stack);
+        // A failed copy has created none, and the next attempt needs the preview's own values.
+        let is_copying = state
+            .fork_of(stack)
+            .is_some_and(|fork| fork.phase == ForkPhase::Copying);
+        if self.removal.cause.is_none() || !is_copying {
+            self.remove_all::<kind::Secret>(state, stack);
+            self.remove_all::<kind::Config>(state, stack);
         }
     }
 

@@ -8,6 +8,7 @@ use super::purge;
 use crate::{
     error::{Error, Result},
     model::stack::Stack,
+    plan::recipe,
     run::{
         context::Context,
         expiry,
@@ -17,7 +18,7 @@ use crate::{
     },
 };
 
-/// If removing a network takes longer than this, the command explains why it is waiting.
+/// If a removal takes longer than this, the command explains why it is waiting.
 const SLOW: Duration = Duration::from_secs(2);
 
 /// The name and the ID of an object.
@@ -53,9 +54,15 @@ impl Kind {
     }
 }
 
-/// Removes objects in the order of their names, and prints each one. Returns whether all were removed.
-async fn remove(cx: &Context, kind: Kind, mut objects: Vec<Object>) -> Result<bool> {
+/// Removes the objects of `stack`, and prints each one. Returns whether all were removed.
+async fn remove(cx: &Context, stack: &str, kind: Kind, mut objects: Vec<Object>) -> Result<bool> {
     objects.sort();
+    // Docker records no dependencies.
+    if matches!(kind, Kind::Service)
+        && let Ok(history) = cx.deployments(stack).await
+    {
+        recipe::dependants_first(history.recipe.as_ref(), &mut objects, |(name, _)| name);
+    }
     let mut all = true;
     for (name, id) in objects {
         let (noun, call) = match kind {
@@ -68,10 +75,12 @@ async fn remove(cx: &Context, kind: Kind, mut objects: Vec<Object>) -> Result<bo
         let removed = if let Ok(removed) = tokio::time::timeout(SLOW, &mut removal).await {
             removed
         } else {
-            if matches!(kind, Kind::Network) {
-                cx.note(
+            match kind {
+                Kind::Network => cx.note(
                     "Waiting for the network's tasks to stop, which takes at most their drain time and stop grace period",
-                );
+                ),
+                Kind::Service => cx.note(format!("Waiting for the services that depend on {name} to stop")),
+                Kind::Data(_) => {}
             }
             removal.await
         };
@@ -133,7 +142,7 @@ pub async fn run<'a>(
     found.sort_by_key(|(kind, ..)| matches!(kind, Kind::Network));
     let mut failed = BTreeSet::new();
     for (kind, stack, objects) in found {
-        if !remove(&cx.for_stack(stack), kind, objects).await? {
+        if !remove(&cx.for_stack(stack), stack, kind, objects).await? {
             failed.insert(stack);
         }
     }

@@ -33,6 +33,7 @@ pub struct Side {
     pub files: Project,
     pub existing: Existing,
     pub variables: Vec<Variable>,
+    pub recipe: Option<shoal_api_types::wire::Recipe>,
 }
 
 #[derive(Default)]
@@ -108,6 +109,7 @@ impl Facts {
     pub fn refresh(&mut self, surveys: &[Survey; 2], volumes: Vec<SwarmVolume>) {
         for (side, survey) in [&mut self.old, &mut self.new].into_iter().zip(surveys) {
             (side.existing, side.variables) = (survey.existing.clone(), survey.stored().to_vec());
+            side.recipe.clone_from(&survey.history.recipe);
             side.existing
                 .configs
                 .retain(|config| !is_deployment_config(&config.spec.labels));

@@ -20,6 +20,7 @@ use crate::{
         stack::NAMESPACE,
         step::{Plan, Step, Submission},
     },
+    plan::recipe,
     translate::route_order,
 };
 
@@ -103,8 +104,10 @@ fn claim(facts: &Facts, names: &Names) -> Vec<Step> {
 /// Holds the services in favour of the other project, and waits until no task can write.
 fn stop(side: &Side, hold: &Hold) -> Vec<Step> {
     let specs = in_order(side.lasting().map(|service| service.spec.clone()));
+    let mut specs: Vec<_> = specs.rev().collect();
+    recipe::dependants_first(side.recipe.as_ref(), &mut specs, |spec| &spec.name);
     let holds = specs
-        .rev()
+        .into_iter()
         .map(|spec| Step::hold(side.existing.service(&spec.name), spec, hold.clone()));
     holds.chain([Step::AwaitNoTasks]).collect()
 }

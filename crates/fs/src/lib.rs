@@ -1,5 +1,6 @@
 //! File operations that are easy to get wrong, and that several crates need.
 
+pub mod attributes;
 mod replace;
 #[cfg(target_os = "linux")]
 mod tree;

@@ -97,6 +97,7 @@ fn round_trip(member: &Member, data: &[u8]) {
         mtime: (0, 0),
         device: (0, 0),
         xattrs: Vec::new(),
+        has_holes: false,
         ..member.clone()
     };
     let archive = builder.into_inner().unwrap();

@@ -12,6 +12,7 @@ use rustix::{
     fs::{self, FileType, OFlags, Stat},
     io::Errno,
 };
+use shoal_fs::attributes::{PAX_HOLES, PAX_PREFIX, add_pax_record, is_copied, pax_time};
 use tar::{EntryType, Header};
 
 use super::{
@@ -38,8 +39,6 @@ const OPAQUE: &[u8] = b".wh..wh..opq";
 const ATTRIBUTES_MAX: usize = 64 << 10;
 /// The extended attributes that hold POSIX ACLs.
 pub(super) const ACLS: [&str; 2] = ["system.posix_acl_access", "system.posix_acl_default"];
-/// The prefix of extended attributes in pax records.
-pub(super) const PAX_XATTR: &str = "SCHILY.xattr.";
 
 /// The kind of tree to pack.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -148,12 +147,18 @@ impl Packer<'_> {
             }
         }
         match kind(&stat) {
-            FileType::Directory => return self.directory(path, name, &found, header),
+            FileType::Directory => return self.directory(path, name, &found, &stat, header),
             FileType::RegularFile => self.file(path, name, found, &stat, header)?,
             FileType::Symlink => {
                 let target = fs::readlinkat(&found, "", Vec::new())?;
                 header.set_entry_type(EntryType::Symlink);
-                self.append(header, name, target.to_bytes(), &[], io::empty())?;
+                self.append(
+                    header,
+                    name,
+                    target.to_bytes(),
+                    &self.records(&found, &stat)?,
+                    io::empty(),
+                )?;
             }
             // Tar cannot represent sockets.
             FileType::Socket | FileType::Unknown => {}
@@ -165,7 +170,13 @@ impl Packer<'_> {
                 });
                 header.set_device_major(fs::major(stat.st_rdev))?;
                 header.set_device_minor(fs::minor(stat.st_rdev))?;
-                self.append(header, name, b"", &[], io::empty())?;
+                self.append(
+                    header,
+                    name,
+                    b"",
+                    &self.records(&found, &stat)?,
+                    io::empty(),
+                )?;
             }
         }
         Ok(Vec::new())
@@ -176,10 +187,11 @@ impl Packer<'_> {
         path: &[u8],
         name: &[u8],
         found: &OwnedFd,
+        stat: &Stat,
         mut header: Header,
     ) -> io::Result<Vec<Vec<u8>>> {
         let opened = reopen(found, OFlags::RDONLY | OFlags::DIRECTORY)?;
-        let attributes = attributes_for(self.form, &opened)?;
+        let attributes = self.records(&opened, stat)?;
         header.set_entry_type(EntryType::Directory);
         self.append(
             header,
@@ -216,10 +228,11 @@ impl Packer<'_> {
             self.links.insert((stat.st_dev, stat.st_ino), name.to_vec());
         }
         let opened = reopen(&found, OFlags::RDONLY)?;
-        let mut attributes = attributes_for(self.form, &opened)?;
+        let mut attributes = self.records(&opened, stat)?;
         if let Some(ids) = self.root.remap_at(path) {
             for (key, value) in &mut attributes {
-                remap::attribute_to_container(&key.as_bytes()[PAX_XATTR.len()..], value, ids);
+                let name = key.strip_prefix(PAX_PREFIX).unwrap_or_default();
+                remap::attribute_to_container(name.as_bytes(), value, ids);
             }
         }
         let size = u64::try_from(stat.st_size).unwrap_or(0);
@@ -230,6 +243,33 @@ impl Packer<'_> {
             .chain(io::repeat(0))
             .take(size);
         self.append(header, name, b"", &attributes, data)
+    }
+
+    /// Returns the pax records of an entry. Other archives than a volume's have only what Docker's have.
+    fn records(&self, found: &OwnedFd, stat: &Stat) -> io::Result<Vec<(String, Vec<u8>)>> {
+        if self.form != Form::Volume {
+            let has_attributes = matches!(kind(stat), FileType::Directory | FileType::RegularFile);
+            return if has_attributes {
+                attributes(found)
+            } else {
+                Ok(Vec::new())
+            };
+        }
+
+        // A link or a device cannot be opened, so its attributes are read by path.
+        let path = by_number(found);
+        let mut records = read_attributes(
+            |names| fs::listxattr(path.as_str(), spare_capacity(names)),
+            |name, value| fs::getxattr(path.as_str(), name, spare_capacity(value)),
+            |name| is_copied(name.as_bytes()),
+        )?;
+        let nanos = i64::try_from(stat.st_mtime_nsec).unwrap_or(0);
+        records.extend(pax_time(stat.st_mtime, nanos).map(|time| ("mtime".to_owned(), time)));
+        if kind(stat) == FileType::RegularFile && stat.st_blocks.saturating_mul(512) < stat.st_size
+        {
+            records.push((PAX_HOLES.0.to_owned(), PAX_HOLES.1.to_vec()));
+        }
+        Ok(records)
     }
 
     /// Writes an empty marker file.
@@ -255,11 +295,11 @@ impl Packer<'_> {
             let length = text.len().min(field.len());
             field[..length].copy_from_slice(&text[..length]);
             if length < text.len() {
-                record(&mut records, key, text);
+                add_pax_record(&mut records, key.as_bytes(), text);
             }
         }
         for (key, value) in attributes {
-            record(&mut records, key, value);
+            add_pax_record(&mut records, key.as_bytes(), value);
         }
         if !records.is_empty() {
             let mut extended = empty_header();
@@ -281,7 +321,7 @@ impl Packer<'_> {
     }
 }
 
-/// Whether an extended attribute has the same meaning on another host. Those of security modules and overlayfs do not.
+/// Whether an extended attribute belongs in an image or in the archive of `docker cp`.
 pub(super) fn is_portable(name: &str) -> bool {
     let is_users = name.starts_with("user.") && !name.starts_with("user.overlay.");
     is_users || name == "security.capability"
@@ -289,44 +329,36 @@ pub(super) fn is_portable(name: &str) -> bool {
 
 /// Returns a file's portable extended attributes as pax records.
 pub(super) fn attributes(file: impl AsFd) -> io::Result<Vec<(String, Vec<u8>)>> {
-    attributes_for(Form::Tree, file)
+    read_attributes(
+        |names| fs::flistxattr(&file, spare_capacity(names)),
+        |name, value| fs::fgetxattr(&file, name, spare_capacity(value)),
+        is_portable,
+    )
 }
 
-/// A volume also keeps its ACLs. Without them, the mask would become the group's permissions.
-fn attributes_for(form: Form, file: impl AsFd) -> io::Result<Vec<(String, Vec<u8>)>> {
+fn read_attributes(
+    list: impl Fn(&mut Vec<u8>) -> Result<usize, Errno>,
+    get: impl Fn(&str, &mut Vec<u8>) -> Result<usize, Errno>,
+    is_kept: fn(&str) -> bool,
+) -> io::Result<Vec<(String, Vec<u8>)>> {
     let mut names = Vec::with_capacity(ATTRIBUTES_MAX);
-    match fs::flistxattr(&file, spare_capacity(&mut names)) {
+    match list(&mut names) {
         // FUSE file systems such as rclone's report the lack of attributes as an IO error.
         Ok(_) | Err(Errno::NOTSUP | Errno::IO) => {}
         Err(errno) => return Err(errno.into()),
     }
     let names = names.split(|byte| *byte == 0).flat_map(std::str::from_utf8);
     let mut attributes = Vec::new();
-    for name in
-        names.filter(|name| is_portable(name) || (form == Form::Volume && ACLS.contains(name)))
-    {
+    for name in names.filter(|name| is_kept(name)) {
         let mut value = Vec::with_capacity(ATTRIBUTES_MAX);
-        match fs::fgetxattr(&file, name, spare_capacity(&mut value)) {
-            Ok(_) => attributes.push((format!("{PAX_XATTR}{name}"), value[..].to_vec())),
+        match get(name, &mut value) {
+            Ok(_) => attributes.push((format!("{PAX_PREFIX}{name}"), value[..].to_vec())),
             // The attribute was removed after it was listed.
             Err(Errno::NODATA) => {}
             Err(errno) => return Err(errno.into()),
         }
     }
     Ok(attributes)
-}
-
-/// Appends a pax record `length key=value`, whose length includes its own digits.
-fn record(records: &mut Vec<u8>, key: &str, value: &[u8]) {
-    // The 3 counts the space, the `=` and the newline.
-    let rest = key.len() + value.len() + 3;
-    let mut length = rest + 1;
-    while rest + length.to_string().len() != length {
-        length = rest + length.to_string().len();
-    }
-    records.extend_from_slice(format!("{length} {key}=").as_bytes());
-    records.extend_from_slice(value);
-    records.push(b'\n');
 }
 
 /// Times are whole seconds, as in Docker's archives.

@@ -19,6 +19,7 @@ use rustix::{
     fs::{self, AtFlags, FileType, OFlags},
     io::Errno,
 };
+use shoal_fs::attributes::PAX_PREFIX;
 use tokio::io::AsyncRead;
 
 use self::index::{Found, Index};
@@ -26,7 +27,7 @@ use super::{
     access::Watchdog,
     bundle::{self, Bundle, NewFile, PATH_MAX},
     owner,
-    pack::{Form, PAX_XATTR, attributes, is_opaque, is_portable, is_whiteout, pack},
+    pack::{Form, attributes, is_opaque, is_portable, is_whiteout, pack},
     root::{Root, follow_links, join, kind, names, open, open_below, reopen},
     stat::FileStatus,
     stream::{Blocking, CHUNK_SIZE},
@@ -330,7 +331,7 @@ impl FileContent {
             Content::Own(file) => attributes(file),
             Content::Bundled(reader) => {
                 let mut all = reader.attributes.clone();
-                all.retain(|(key, _)| is_portable(key.strip_prefix(PAX_XATTR).unwrap_or(key)));
+                all.retain(|(key, _)| is_portable(key.strip_prefix(PAX_PREFIX).unwrap_or(key)));
                 Ok(all)
             }
         }

@@ -13,7 +13,10 @@ use rustix::{
     fs::{self, AtFlags, CWD, FileType, Gid, Mode, OFlags, Timespec, Timestamps, Uid, XattrFlags},
     io::Errno,
 };
-use shoal_fs::remove_tree_at;
+use shoal_fs::{
+    attributes::{is_copied, write_sparse},
+    remove_tree_at,
+};
 use shoal_image::archive::{Kind, Member, TarError, TarReader, plain};
 use shoal_runtime::{IdMap, UnmappedId};
 
@@ -69,6 +72,8 @@ pub(super) enum Problem {
     IsNoDirectory,
     #[error("{0}")]
     Kernel(&'static str, #[source] Errno),
+    #[error("set the extended attribute {0}")]
+    Attribute(String, #[source] Errno),
     #[error("copy content")]
     Copy(#[source] io::Error),
     #[error("set owner")]
@@ -85,7 +90,7 @@ impl UnpackError {
                 | Problem::IsDirectory
                 | Problem::IsNoDirectory
                 | Problem::Owner(_) => true,
-                Problem::Kernel(_, errno) => {
+                Problem::Kernel(_, errno) | Problem::Attribute(_, errno) => {
                     matches!(
                         *errno,
                         Errno::LOOP | Errno::NAMETOOLONG | Errno::INVAL | Errno::NOENT
@@ -234,6 +239,13 @@ impl Unpacker<'_> {
                 let (flags, name) = (AtFlags::SYMLINK_NOFOLLOW, &name[..]);
                 fs::chownat(&parent, name, Some(uid), Some(gid), flags)
                     .map_err(failed("set owner"))?;
+                if self.rules.is_restore && !member.xattrs.is_empty() {
+                    let found = self
+                        .root
+                        .find(&path)
+                        .map_err(failed("open symbolic link"))?;
+                    self.set_attributes(&by_number(&found), member)?;
+                }
                 fs::utimensat(&parent, name, &times(member), flags).map_err(failed("set time"))
             }
             // As in image layers, devices are skipped where they cannot be created.
@@ -330,8 +342,20 @@ impl Unpacker<'_> {
             restore_acls(path, member)?;
         }
         fs::chmod(path, Mode::from_raw_mode(member.mode)).map_err(failed("set mode"))?;
+        self.set_attributes(path, member)?;
+        fs::utimensat(CWD, path, &times(member), AtFlags::empty()).map_err(failed("set time"))
+    }
+
+    /// Sets the extended attributes other than ACLs.
+    fn set_attributes(&self, path: &str, member: &Member) -> Result<(), Problem> {
         for (name, value) in &member.xattrs {
-            if !is_portable(&String::from_utf8_lossy(name)) {
+            let text = String::from_utf8_lossy(name);
+            let is_kept = if self.rules.is_restore {
+                is_copied(name) && !ACLS.contains(&&*text)
+            } else {
+                is_portable(&text)
+            };
+            if !is_kept {
                 continue;
             }
             let mut value = value.clone();
@@ -339,12 +363,13 @@ impl Unpacker<'_> {
                 remap::attribute_to_host(name, &mut value, ids);
             }
             match fs::setxattr(path, &name[..], &value, XattrFlags::empty()) {
+                Ok(()) => {}
                 // Ignored as in Docker: not all file systems and file types support extended attributes.
-                Ok(()) | Err(Errno::NOTSUP | Errno::PERM) => {}
-                Err(errno) => return Err(Problem::Kernel("set extended attribute", errno)),
+                Err(Errno::NOTSUP | Errno::PERM) if !self.rules.is_restore => {}
+                Err(errno) => return Err(Problem::Attribute(text.into_owned(), errno)),
             }
         }
-        fs::utimensat(CWD, path, &times(member), AtFlags::empty()).map_err(failed("set time"))
+        Ok(())
     }
 
     /// Skips directories that were replaced in the meantime.
@@ -392,7 +417,15 @@ fn write_file(
             out.seek(SeekFrom::Start(extent.offset))?;
             io::copy(&mut tar.by_ref().take(extent.length), &mut out)?;
         }
-        if member.extents.is_none() {
+        if member.extents.is_none() && member.has_holes {
+            let mut block = Vec::with_capacity(COPY_BUFFER);
+            for offset in (0..member.size).step_by(COPY_BUFFER) {
+                block.clear();
+                let length = (member.size - offset).min(COPY_BUFFER as u64);
+                tar.by_ref().take(length).read_to_end(&mut block)?;
+                write_sparse(&file, offset, &block)?;
+            }
+        } else if member.extents.is_none() {
             io::copy(&mut tar.by_ref().take(member.size), &mut out)?;
         }
         out.flush()?;

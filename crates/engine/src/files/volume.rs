@@ -337,7 +337,10 @@ mod tests {
     #[test]
     fn a_zeroed_header_does_not_end_the_archive() {
         let mut fixture = Fixture::new();
-        fixture.archive[512..1024].fill(0);
+        let mut archive = tar::Archive::new(&fixture.archive[..]);
+        let second = archive.entries().unwrap().nth(1).unwrap().unwrap();
+        let start = usize::try_from(second.raw_header_position()).unwrap();
+        fixture.archive[start..start + 512].fill(0);
         let result = fixture.import(fixture.archive.len(), false);
         assert!(matches!(result, Err(EngineError::Invalid(_))), "{result:?}");
     }

@@ -39,6 +39,8 @@ pub struct Member {
     pub size: u64,
     /// The data regions of a sparse file. `None` if the file is not sparse.
     pub extents: Option<Vec<Extent>>,
+    /// The archive has the file's holes as zeros.
+    pub has_holes: bool,
 }
 
 pub(super) type PaxRecords = BTreeMap<Vec<u8>, Vec<u8>>;

@@ -13,6 +13,7 @@ use super::{
     member::{Extent, Kind, Member, PaxRecords},
     xattrs::xattrs,
 };
+use shoal_fs::attributes::PAX_HOLES;
 
 /// The maximum size of the global PAX records. `git archive` writes 50 bytes.
 const GLOBAL_MAX: usize = 64 << 10;
@@ -195,6 +196,7 @@ impl<R: Read> TarReader<R> {
             mtime: mtime(header, pax)?,
             device: header.device(),
             xattrs: xattrs(pax),
+            has_holes: text(PAX_HOLES.0).is_some_and(|value| value == PAX_HOLES.1),
             path,
             link,
             kind,

@@ -7,6 +7,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use shoal_fs::attributes::{self, PAX_HOLES, add_pax_record};
 use tokio::net::unix::pipe;
 
 use super::info::FileInfo;
@@ -43,4 +44,32 @@ pub fn rootless_exec_root() -> Option<PathBuf> {
         .filter(|path| path.is_absolute())
         .unwrap_or_else(|| format!("/run/user/{}", user.as_raw()).into());
     (!user.is_root()).then(|| directory.join("shoal"))
+}
+
+/// Returns the pax records that keep the exact time, the holes and the extended attributes of a file.
+pub fn pax_records(path: &Path, metadata: &Metadata) -> io::Result<Vec<u8>> {
+    let mut records = Vec::new();
+    if let Some(time) = attributes::pax_time(metadata.mtime(), metadata.mtime_nsec()) {
+        add_pax_record(&mut records, b"mtime", &time);
+    }
+    if metadata.is_file() && metadata.blocks().saturating_mul(512) < metadata.len() {
+        add_pax_record(&mut records, PAX_HOLES.0.as_bytes(), PAX_HOLES.1);
+    }
+    // The attributes of macOS have no meaning on Linux.
+    #[cfg(target_os = "linux")]
+    for (name, value) in attributes::read(path)? {
+        add_pax_record(
+            &mut records,
+            &[attributes::PAX_PREFIX.as_bytes(), &name].concat(),
+            &value,
+        );
+    }
+    #[cfg(not(target_os = "linux"))]
+    let _ = path;
+    Ok(records)
+}
+
+/// Identifies a file that has several names.
+pub fn shared_inode(metadata: &Metadata) -> Option<(u64, u64)> {
+    (metadata.is_file() && metadata.nlink() > 1).then(|| (metadata.dev(), metadata.ino()))
 }

@@ -55,3 +55,11 @@ pub fn open_regular_file(path: &Path) -> io::Result<File> {
 pub fn rootless_exec_root() -> Option<PathBuf> {
     None
 }
+
+pub fn pax_records(_path: &Path, _metadata: &Metadata) -> io::Result<Vec<u8>> {
+    Ok(Vec::new())
+}
+
+pub fn shared_inode(_metadata: &Metadata) -> Option<(u64, u64)> {
+    None
+}

@@ -8,19 +8,14 @@ use std::{
 };
 
 use rustix::{
-    buffer::spare_capacity,
     fs::{
         self, AtFlags, CWD, FallocateFlags, FileType, SeekFrom, Timespec, Timestamps, XattrFlags,
     },
     io::Errno,
 };
+use shoal_fs::attributes::{self, is_copied, write_sparse};
 
 use super::message::{Attributes, BLOCK_SIZE};
-
-/// The maximum size of an attribute list and of an attribute value (xattr(7)).
-const XATTR_MAX: usize = 64 << 10;
-const PAGE_SIZE: usize = 4096;
-const ZERO_PAGE: [u8; PAGE_SIZE] = [0; PAGE_SIZE];
 
 /// Returns the offset of the first block at or after `from` that is not a hole. `from` is a multiple of the block size.
 pub(super) fn next_block(file: &File, from: u64) -> io::Result<Option<u64>> {
@@ -56,33 +51,17 @@ pub(super) fn write_block(
     if !is_sparse || fs::fallocate(file, punch, offset, block.len() as u64).is_err() {
         return file.write_all_at(block, offset);
     }
-    let offsets = (offset..).step_by(PAGE_SIZE);
-    for (page, offset) in block.chunks(PAGE_SIZE).zip(offsets) {
-        if *page != ZERO_PAGE[..page.len()] {
-            file.write_all_at(page, offset)?;
-        }
-    }
-    Ok(())
+    write_sparse(file, offset, block)
 }
 
 pub(super) fn read_attributes(path: &Path, metadata: &Metadata) -> io::Result<Attributes> {
-    let mut extended = Vec::new();
-    for name in extended_names(path)? {
-        let mut value = Vec::with_capacity(XATTR_MAX);
-        match fs::lgetxattr(path, &name[..], spare_capacity(&mut value)) {
-            Ok(_) => extended.push((name, value)),
-            // The attribute was removed after it was listed.
-            Err(Errno::NODATA) => {}
-            Err(errno) => return Err(errno.into()),
-        }
-    }
     Ok(Attributes {
         mode: metadata.mode(),
         uid: metadata.uid(),
         gid: metadata.gid(),
         accessed: (metadata.atime(), metadata.atime_nsec()),
         modified: (metadata.mtime(), metadata.mtime_nsec()),
-        extended,
+        extended: attributes::read(path)?,
     })
 }
 
@@ -94,12 +73,15 @@ pub(super) fn write_attributes(
 ) -> io::Result<()> {
     lchown(path, Some(attributes.uid), Some(attributes.gid))?;
     // These are left from an earlier pass, or inherited from the directory's default ACL.
-    for name in extended_names(path)? {
+    for name in attributes::names(path)? {
         fs::lremovexattr(path, &name[..])?;
     }
     for (name, value) in &attributes.extended {
         if is_copied(name) {
-            fs::lsetxattr(path, &name[..], value, XattrFlags::empty())?;
+            fs::lsetxattr(path, &name[..], value, XattrFlags::empty()).map_err(|errno| {
+                let message = format!("set the attribute {}: {errno}", name.escape_ascii());
+                io::Error::new(errno.kind(), message)
+            })?;
         }
     }
     if kind != FileType::Symlink {
@@ -111,30 +93,4 @@ pub(super) fn write_attributes(
         last_modification: time(attributes.modified),
     };
     Ok(fs::utimensat(CWD, path, &times, AtFlags::SYMLINK_NOFOLLOW)?)
-}
-
-/// Returns the sorted names of the extended attributes that are copied.
-fn extended_names(path: &Path) -> io::Result<Vec<Vec<u8>>> {
-    let mut list = Vec::with_capacity(XATTR_MAX);
-    match fs::llistxattr(path, spare_capacity(&mut list)) {
-        Ok(_) | Err(Errno::NOTSUP) => {}
-        Err(errno) => return Err(errno.into()),
-    }
-    let names = list.split(|byte| *byte == 0).filter(|name| is_copied(name));
-    let mut names: Vec<_> = names.map(<[u8]>::to_vec).collect();
-    names.sort_unstable();
-    Ok(names)
-}
-
-/// Security labels and file system properties belong to their host, so they are not copied.
-fn is_copied(name: &[u8]) -> bool {
-    let prefixes = [
-        "user.",
-        "trusted.",
-        "system.posix_acl_",
-        "security.capability",
-    ];
-    prefixes
-        .iter()
-        .any(|prefix| name.starts_with(prefix.as_bytes()))
 }

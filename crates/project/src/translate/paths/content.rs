@@ -181,6 +181,9 @@ struct Entry {
     source: PathBuf,
     name: PathBuf,
     header: Header,
+    /// What the header cannot hold. Only data has it, like `inode`.
+    pax_records: Vec<u8>,
+    inode: Option<(u64, u64)>,
 }
 
 /// The entries of an archive. A missing path has none.
@@ -225,10 +228,18 @@ impl Content {
                 content.files += 1;
                 content.bytes += metadata.len();
             }
+            let (pax_records, inode) = if options.is_sent_once {
+                let records = platform::pax_records(&source, &metadata).map_err(failed)?;
+                (records, platform::shared_inode(&metadata))
+            } else {
+                Default::default()
+            };
             content.entries.push(Entry {
                 source,
                 name,
                 header,
+                pax_records,
+                inode,
             });
 
             if content.bytes > options.max_bytes {
@@ -282,14 +293,25 @@ impl Content {
     }
 
     pub(crate) fn write(&self, out: impl Write) -> io::Result<()> {
-        let mut archive = tar::Builder::new(out);
-        for Entry {
-            source,
-            name,
-            header,
-        } in &self.entries
-        {
-            let mut header = header.clone();
+        let (mut archive, mut first_names) = (tar::Builder::new(out), BTreeMap::new());
+        for entry in &self.entries {
+            let (source, name, mut header) = (&entry.source, &entry.name, entry.header.clone());
+            let first = entry
+                .inode
+                .map(|inode| *first_names.entry(inode).or_insert(name));
+            if let Some(first) = first.filter(|first| *first != name) {
+                header.set_entry_type(EntryType::Link);
+                header.set_size(0);
+                archive.append_link(&mut header, name, first)?;
+                continue;
+            }
+            if !entry.pax_records.is_empty() {
+                let mut extended = Header::new_ustar();
+                extended.set_entry_type(EntryType::XHeader);
+                extended.set_size(entry.pax_records.len() as u64);
+                // A node accepts only an archive whose first name starts with a dot.
+                archive.append_data(&mut extended, ".pax", &entry.pax_records[..])?;
+            }
             match header.entry_type() {
                 EntryType::Directory => archive.append_data(&mut header, name, io::empty())?,
                 EntryType::Symlink => {

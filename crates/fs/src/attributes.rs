@@ -1,0 +1,91 @@
+//! The extended attributes that every copy of a volume's data keeps, and their form in an archive.
+
+/// The prefix of extended attributes in pax records.
+pub const PAX_PREFIX: &str = "SCHILY.xattr.";
+/// The pax record of a file whose runs of zeros are holes. Every `tar` ignores a comment, whereas
+/// some would extract one of the sparse formats with the wrong content.
+pub const PAX_HOLES: (&str, &[u8]) = ("comment", b"sparse");
+
+/// Returns whether a copy keeps the attribute `name`. The labels and signatures of security modules
+/// belong to their host, and so do the properties of a file system.
+pub fn is_copied(name: &[u8]) -> bool {
+    const OF_HOST: [&str; 5] = ["SMACK64", "apparmor", "evm", "ima", "selinux"];
+    const COPIED: [&str; 3] = ["system.posix_acl_", "trusted.", "user."];
+
+    match name.strip_prefix(b"security.") {
+        Some(rest) => !OF_HOST.iter().any(|own| rest.starts_with(own.as_bytes())),
+        None => COPIED.iter().any(|own| name.starts_with(own.as_bytes())),
+    }
+}
+
+/// Appends a pax record `length key=value`, whose length includes its own digits.
+pub fn add_pax_record(records: &mut Vec<u8>, key: &[u8], value: &[u8]) {
+    // The 3 counts the space, the `=` and the newline.
+    let rest = key.len() + value.len() + 3;
+    let mut length = rest + 1;
+    while rest + length.to_string().len() != length {
+        length = rest + length.to_string().len();
+    }
+    records.extend([format!("{length} ").as_bytes(), key, b"=", value, b"\n"].concat());
+}
+
+/// Returns the value of the pax record `mtime`, unless the header's whole seconds are exact.
+pub fn pax_time(seconds: i64, nanos: i64) -> Option<Vec<u8>> {
+    (seconds >= 0 && nanos != 0).then(|| format!("{seconds}.{nanos:09}").into_bytes())
+}
+
+#[cfg(target_os = "linux")]
+pub use linux::{names, read, write_sparse};
+
+#[cfg(target_os = "linux")]
+mod linux {
+    use std::{fs::File, io, os::unix::fs::FileExt as _, path::Path};
+
+    use rustix::{buffer::spare_capacity, fs, io::Errno};
+
+    /// The maximum size of an attribute list and of an attribute value (xattr(7)).
+    const MAX_BYTES: usize = 64 << 10;
+    const PAGE_SIZE: usize = 4096;
+
+    /// Returns the sorted names of the attributes that are copied. A symbolic link is not followed.
+    pub fn names(path: &Path) -> io::Result<Vec<Vec<u8>>> {
+        let mut list = Vec::with_capacity(MAX_BYTES);
+        match fs::llistxattr(path, spare_capacity(&mut list)) {
+            Ok(_) | Err(Errno::NOTSUP) => {}
+            Err(errno) => return Err(errno.into()),
+        }
+        let names = list
+            .split(|byte| *byte == 0)
+            .filter(|name| super::is_copied(name));
+        let mut names: Vec<_> = names.map(<[u8]>::to_vec).collect();
+        names.sort_unstable();
+        Ok(names)
+    }
+
+    /// Returns the [`names`] with their values.
+    pub fn read(path: &Path) -> io::Result<Vec<(Vec<u8>, Vec<u8>)>> {
+        let mut all = Vec::new();
+        for name in names(path)? {
+            let mut value = Vec::with_capacity(MAX_BYTES);
+            match fs::lgetxattr(path, &name[..], spare_capacity(&mut value)) {
+                Ok(_) => all.push((name, value[..].to_vec())),
+                // The attribute was removed after it was listed.
+                Err(Errno::NODATA) => {}
+                Err(errno) => return Err(errno.into()),
+            }
+        }
+        Ok(all)
+    }
+
+    /// Writes `data` over a hole at `offset`, but leaves out the pages that have only zeros.
+    pub fn write_sparse(file: &File, offset: u64, data: &[u8]) -> io::Result<()> {
+        const ZEROS: [u8; PAGE_SIZE] = [0; PAGE_SIZE];
+
+        for (page, offset) in data.chunks(PAGE_SIZE).zip((offset..).step_by(PAGE_SIZE)) {
+            if *page != ZEROS[..page.len()] {
+                file.write_all_at(page, offset)?;
+            }
+        }
+        Ok(())
+    }
+}

@@ -193,13 +193,7 @@ fn draft(
 
     // The copy itself also stops on a full disk.
     let needed = volumes.copy_size(name).unwrap_or_default().bytes;
-    if let Some(spare) = volumes.spare_bytes().filter(|spare| *spare < needed) {
-        return Err(EngineError::Failed(format!(
-            "the temporary copy needs {} MiB, but the node's disk has only {} MiB to spare; free some space",
-            needed.div_ceil(1 << 20),
-            spare >> 20
-        )));
-    }
+    volumes.check_room("temporary copy", needed)?;
 
     let scratch = Arc::new(volumes.scratch().map_err(EngineError::failed)?);
     let drafted = if source.is_file() {

@@ -8,6 +8,7 @@
 pub(crate) mod commands;
 mod consistent;
 pub(crate) mod drivers;
+mod duplicate;
 mod epochs;
 mod error;
 mod fill;
@@ -177,6 +178,8 @@ pub struct Volumes {
     paused: watch::Sender<BTreeSet<String>>,
     /// The volumes that an export reads in place.
     watched: Mutex<Vec<(String, std::sync::Weak<std::sync::atomic::AtomicBool>)>>,
+    /// By the name of the volume that is being copied.
+    drafts: Mutex<BTreeMap<String, std::sync::Arc<duplicate::Draft>>>,
     replica_jobs: protected::replication::ReplicaJobs,
     /// Notified when an image is mounted.
     has_images: Notify,
@@ -197,6 +200,7 @@ impl Volumes {
             pausing: tokio::sync::Mutex::new(()),
             paused: watch::Sender::default(),
             watched: Mutex::default(),
+            drafts: Mutex::default(),
             replica_jobs: Default::default(),
             has_images: Notify::new(),
             migrations: Mutex::default(),

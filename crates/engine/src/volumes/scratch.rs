@@ -10,7 +10,7 @@ use std::{
 use shoal_types::ContainerId;
 
 use super::{MAKING, VolumeError, Volumes, make_dir};
-use crate::json_file::failed;
+use crate::{error::EngineError, json_file::failed};
 
 /// Temporary data leaves this much space for the containers, or 5% of a small disk.
 const RESERVED_BYTES: u64 = 256 << 20;
@@ -55,6 +55,18 @@ impl Volumes {
         let (volumes, path) = (self.clone(), self.scratch_parent().join(name));
         make_dir(&path, 0o755).map_err(failed("create", &path))?;
         Ok(Scratch { volumes, path })
+    }
+
+    /// Fails unless the disk has `needed` bytes to spare for `what`.
+    pub(super) fn check_room(&self, what: &str, needed: u64) -> Result<(), EngineError> {
+        match self.spare_bytes().filter(|spare| *spare < needed) {
+            None => Ok(()),
+            Some(spare) => Err(EngineError::Failed(format!(
+                "the {what} needs {} MiB, but the node's disk has only {} MiB to spare; free some space",
+                needed.div_ceil(1 << 20),
+                spare >> 20
+            ))),
+        }
     }
 
     /// Returns the space that temporary data may still use, if it is known.

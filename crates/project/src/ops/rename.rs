@@ -39,6 +39,7 @@ use crate::{
         lease::{Lease, with_leases},
         retry::retry,
         survey::{followed_source, snapshot},
+        volumes,
     },
 };
 
@@ -146,6 +147,9 @@ pub async fn apply(cx: &Context, rename: Rename<'_>, consent: &Safety) -> Result
                 &side.existing.services,
                 &snapshot(cx, &Stack(&side.name)).await?.services,
             )?;
+        }
+        if !request.is_undo {
+            volumes::draft(cx, &facts.uncopied()).await?;
         }
         let result = perform(cx, &request, &mut facts, &leases[0], &leases[1]).await;
         result.map_err(|error| error.wrap("", format!("\n{advice}")))

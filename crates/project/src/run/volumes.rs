@@ -2,12 +2,10 @@
 
 use std::time::Duration;
 
-use futures_util::TryStreamExt as _;
 use shoal_api_types::{
-    client::{ByteStream, Filters},
+    client::Filters,
     wire::{SwarmVolume, VolumeState},
 };
-use tokio_util::io::StreamReader;
 
 use super::{context::Context, manifest::Manifest, wait::Wait};
 use crate::error::{Error, Result};
@@ -15,34 +13,57 @@ use crate::error::{Error, Result};
 /// How long a command waits for the node to report the volume to the managers.
 pub const REPORT_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// Copies the volumes while their services still run, so that [`copy`] has only the changes left.
+/// If a node has no room, this fails and leaves nothing behind.
+pub(crate) async fn draft(cx: &Context, names: &[&str]) -> Result {
+    for (index, name) in names.iter().enumerate() {
+        cx.line(format!("Preparing the copy of volume {name}"))?;
+        let node = node_of(cx, name).await?;
+        if let Err(error) = cx.copy_volume(name, &node).await {
+            for earlier in &names[..index] {
+                // Otherwise the draft expires.
+                let _ = cx.copy_volume(earlier, "").flag("discard", true).await;
+            }
+            let context = format!("failed to copy volume {name}: ");
+            return Err(Error::from(error).wrap(context, "\nNothing was stopped."));
+        }
+    }
+    Ok(())
+}
+
 /// Copies a volume without writers to the new volume `to` of `stack`, on the same node. That volume
 /// appears only when it is complete, so an existing one is only compared.
 pub(super) async fn copy(cx: &Context, from: &str, to: &str, stack: &str) -> Result {
     let volumes = cx
         .swarm_volumes(&Filters::default().with("name", to))
         .await?;
-    if !volumes
+    if volumes
         .iter()
         .any(|own| own.name == to && !own.copies.is_empty())
     {
-        cx.line(format!("Copying volume {from}"))?;
-        // Only a name with the stack's prefix can get its label.
-        let stack = Some(stack).filter(|stack| to.starts_with(&format!("{stack}_")));
-        let (archive, node) = export(cx, from).await?;
-        cx.import_volume(to)
-            .query("node", &node)
-            .query("stack", stack.unwrap_or_default())
-            .tar(StreamReader::new(archive.map_err(std::io::Error::other)))
-            .await?;
-
-        let reported = wait_until_reported(cx, to, &node).await;
-        reported
-            .map_err(|_| Error::message(format!("the managers do not list volume {to} yet")))?;
+        return compare(cx, from, to, stack).await;
     }
 
-    // The source is read again, because an older node may have cut the first archive short.
+    cx.line(format!("Copying volume {from}"))?;
+    // Only a name with the stack's prefix can get its label.
+    let stack = Some(stack).filter(|stack| to.starts_with(&format!("{stack}_")));
+    let node = node_of(cx, from).await?;
+    cx.copy_volume(from, &node)
+        .query("to", to)
+        .query("stack", stack.unwrap_or_default())
+        .await?;
+
+    let reported = wait_until_reported(cx, to, &node).await;
+    reported.map_err(|_| Error::message(format!("the managers do not list volume {to} yet")))
+}
+
+/// Checks the copy of an interrupted rename. Either volume may have moved since, so the client reads both.
+async fn compare(cx: &Context, from: &str, to: &str, stack: &str) -> Result {
     cx.line(format!("Verifying the copy of {from}"))?;
-    let read = async |name| Manifest::read(export(cx, name).await?.0).await;
+    let read = async |name| {
+        let node = node_of(cx, name).await?;
+        Manifest::read(cx.export_volume(name, false).query("node", &node).await?).await
+    };
     let (source, copy) = tokio::try_join!(read(from), read(to))?;
     match source.difference(&copy) {
         None => Ok(()),
@@ -52,8 +73,8 @@ pub(super) async fn copy(cx: &Context, from: &str, to: &str, stack: &str) -> Res
     }
 }
 
-/// Returns the archive of a volume and the ID of its node, once the volume is not moving.
-async fn export(cx: &Context, name: &str) -> Result<(ByteStream, String)> {
+/// Returns the ID of a volume's node, once the volume is not moving.
+async fn node_of(cx: &Context, name: &str) -> Result<String> {
     let explanation = format!("Waiting for volume {name} to arrive on its new node");
     Wait::unlimited(cx)
         .explained(&explanation)
@@ -67,9 +88,7 @@ async fn export(cx: &Context, name: &str) -> Result<(ByteStream, String)> {
                 .home
                 .as_ref()
                 .or_else(|| Some(&volume.copies.first()?.node));
-            let node = node.map(|node| node.id.clone()).unwrap_or_default();
-            let archive = cx.export_volume(name, false).query("node", &node).await?;
-            Ok(Some((archive, node)))
+            Ok(Some(node.map(|node| node.id.clone()).unwrap_or_default()))
         })
         .await
 }

@@ -179,7 +179,7 @@ fn a_rename_keeps_the_live_image_and_the_old_name_stays_down() {
     run(host, "project restart");
     contains_all(
         &run(host, "project rename --yes store"),
-        &["Verifying the copy of shop_data"],
+        &["Preparing the copy of volume shop_data"],
     );
     assert_eq!(image("store_db"), live);
 

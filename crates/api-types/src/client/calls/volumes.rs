@@ -38,6 +38,11 @@ impl Client {
         self.post(&["volumes", volume, "import"])
     }
 
+    /// Drafts a copy of the volume on `node`, or with the parameter `to`, completes it. Docker lacks this endpoint.
+    pub fn copy_volume(&self, volume: &str, node: &str) -> Call<()> {
+        self.post(&["volumes", volume, "copy"]).query("node", node)
+    }
+
     /// Lists the named volumes of all nodes. Docker lacks the endpoints below `/swarm/volumes`.
     pub fn swarm_volumes(&self, filters: &Filters) -> Call<Vec<wire::SwarmVolume>> {
         self.get(&["swarm", "volumes"]).filters(filters).decode()

@@ -517,6 +517,17 @@ fn volumes() -> Vec<Operation> {
             )
             .accepts(TAR)
             .returns(200, json::<wire::Volume>()),
+        Operation::new("POST /volumes/{name}/copy", "copyVolume")
+            .doc(
+                "Copies a volume without writers to a new one on the same node. Without `to`, it \
+                 makes a draft while containers run, so that the copy has only the changes left. \
+                 The node keeps a draft for an hour.",
+            )
+            .with(copy)
+            .optional::<String>("to", "The name of the new volume.")
+            .optional::<String>("stack", "The stack of the new volume, whose name must start with `STACK_`.")
+            .optional::<bool>("discard", "Only deletes the draft.")
+            .returns(204, Body::Empty),
         Operation::new("POST /volumes/{name}/receive", "receiveVolume")
             .doc(
                 "Checks that `shoal migrate` may fill a volume: it is new, or is unused and has \

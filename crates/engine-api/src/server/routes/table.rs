@@ -125,6 +125,7 @@ pub(in crate::server) fn routes() -> Vec<Route> {
         PUT    "/volumes/{name}"                  Node,        Admin   => unsupported("updating volumes");
         GET    "/volumes/{name}/export"           Volume,      Admin   => volumes::export;
         POST   "/volumes/{name}/import"           Volume,      Admin   => volumes::import;
+        POST   "/volumes/{name}/copy"             Volume,      Admin   => volumes::copy;
         POST   "/volumes/{name}/merge"            Volume,      Admin   => volumes::merge;
         POST   "/volumes/{name}/receive"          Volume,      Admin   => migration::receive;
         POST   "/volumes/{name}/set-aside"        Volume,      Admin   => volumes::set_aside;

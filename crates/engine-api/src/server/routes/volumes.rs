@@ -198,16 +198,10 @@ pub(crate) async fn import(
     headers: HeaderMap,
     body: Body,
 ) -> ApiResult<Json<wire::Volume>> {
-    let stack = match query.text("stack") {
-        "" => headers
-            .get(VOLUME_STACK)
-            .and_then(|stack| stack.to_str().ok()),
-        stack if name.starts_with(&format!("{stack}_")) => Some(stack),
-        stack => {
-            let message = format!("the name of a volume of stack {stack} must start with {stack}_");
-            return Err(ApiError::bad_request(message).with_field("Stack"));
-        }
-    };
+    let inherited = headers
+        .get(VOLUME_STACK)
+        .and_then(|stack| stack.to_str().ok());
+    let stack = stack_for(&name, &query)?.or(inherited);
 
     let volume = backend
         .engine
@@ -217,6 +211,41 @@ pub(crate) async fn import(
         note(&backend, "create", &name, volume.driver());
     }
     Ok(Json(shown(volume)))
+}
+
+/// Returns the stack that the request gives to the new volume `name`.
+fn stack_for<'a>(name: &str, query: &'a Query) -> ApiResult<Option<&'a str>> {
+    match query.text("stack") {
+        "" => Ok(None),
+        stack if name.starts_with(&format!("{stack}_")) => Ok(Some(stack)),
+        stack => {
+            let message = format!("the name of a volume of stack {stack} must start with {stack}_");
+            Err(ApiError::bad_request(message).with_field("Stack"))
+        }
+    }
+}
+
+/// Copies a volume to another name, or prepares that copy.
+pub(crate) async fn copy(
+    backend: Backend,
+    Path(name): Path<String>,
+    query: Query,
+) -> ApiResult<StatusCode> {
+    let (engine, to) = (&backend.engine, query.text("to"));
+    if query.flag("discard") {
+        engine.discard_duplicate(&name).await;
+    } else if to.is_empty() {
+        engine
+            .draft_duplicate(&name)
+            .await
+            .map_err(|error| about(&name, error))?;
+    } else {
+        let stack = stack_for(to, &query)?.map(str::to_owned);
+        let copied = engine.duplicate_volume(&name, to, stack).await;
+        let volume = copied.map_err(|error| about(&name, error))?;
+        note(&backend, "create", to, volume.driver());
+    }
+    Ok(StatusCode::NO_CONTENT)
 }
 
 /// Adds the files of the archive that the volume lacks.

@@ -262,6 +262,21 @@ impl Facts {
             .any(|volume| volume.name == name && !volume.copies.is_empty())
     }
 
+    /// Returns the volumes whose copy does not exist yet.
+    pub fn uncopied(&self) -> Vec<&str> {
+        let exists = |name: &String| {
+            self.volumes
+                .iter()
+                .any(|own| own.name == *name && !own.copies.is_empty())
+        };
+        let mut copies = self.copies(&self.names());
+        copies.retain(|(_, to)| !self.is_copied() && !to.as_ref().is_some_and(exists));
+        copies
+            .into_iter()
+            .map(|(from, _)| from.name.as_str())
+            .collect()
+    }
+
     pub fn lines(&self, names: &Names) -> Vec<String> {
         let (old, new) = (&self.old.name, &self.new.name);
         if self.is_copied() {
@@ -271,7 +286,7 @@ impl Facts {
         }
 
         let mut lines = vec![format!(
-            "Stop all services of {old}. They are down until the data has been copied"
+            "Stop all services of {old}. They are down while the last changes are copied"
         )];
         let copies = self.copies(names);
         for volume in &self.volumes {

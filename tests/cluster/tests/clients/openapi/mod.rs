@@ -165,6 +165,10 @@ fn archives(api: &mut Client<'_>) {
     api.call("exportVolume", &[("name", "data")]);
     let archive = api.last_response();
     api.send("importVolume", &[copy], &archive);
+    api.call(
+        "copyVolume",
+        &[copy, ("to", "twin_copy"), ("stack", "twin")],
+    );
 
     api.call("exportVolume", &[copy, ("idle", "true")]);
     let archive = api.last_response();

@@ -6,10 +6,11 @@ use anyhow::{Context, bail};
 use serde_json::Value;
 
 /// Leaves that every crate may use.
-const LEAVES: [&str; 5] = [
+const LEAVES: [&str; 6] = [
     "shoal-backoff",
     "shoal-fs",
     "shoal-go-json",
+    "shoal-http",
     "shoal-image-name",
     "shoal-tls",
 ];
@@ -23,6 +24,7 @@ const MAY_KNOW: &[(&str, &[&str])] = &[
     ("shoal-backoff", &[]),
     ("shoal-fs", &[]),
     ("shoal-go-json", &[]),
+    ("shoal-http", &[]),
     ("shoal-image-name", &[]),
     ("shoal-tls", &[]),
     ("shoal-transport", &["shoal-types"]),

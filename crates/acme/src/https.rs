@@ -70,7 +70,7 @@ pub fn is_https_url(text: &str) -> bool {
 }
 
 fn build(roots: &str) -> reqwest::Result<reqwest::Client> {
-    reqwest::Client::builder()
+    shoal_http::client()
         .tls_certs_merge(reqwest::Certificate::from_pem_bundle(roots.as_bytes())?)
         .https_only(true)
         .redirect(reqwest::redirect::Policy::none())

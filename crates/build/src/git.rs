@@ -79,16 +79,10 @@ pub fn isolate_git(command: &mut Command, url: &str, settings: &[(String, String
         command.env(format!("GIT_CONFIG_KEY_{number}"), key);
         command.env(format!("GIT_CONFIG_VALUE_{number}"), value);
     }
-    if bypasses_proxy(url) {
+    // Git's own rules for exceptions differ from those of the daemon's other requests.
+    if shoal_http::Proxies::from_env().exempts(url) {
         command.args(["-c", "http.proxy="]);
     }
-}
-
-/// Loopback addresses bypass the proxy, as for the daemon's other requests.
-pub fn bypasses_proxy(url: &str) -> bool {
-    ["//127.", "//localhost", "//[::1]"]
-        .iter()
-        .any(|own| url.contains(own))
 }
 
 /// Returns the settings that send the `Authorization` header `login` only to the server of `url`.

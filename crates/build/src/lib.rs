@@ -67,7 +67,7 @@ pub use self::{
     context::{Context, Contexts},
     definition::{IGNORE_FILE, read_dockerfile, read_ignored, read_ignored_for},
     error::BuildError,
-    git::{GitAccess, bypasses_proxy, git_login, isolate_git},
+    git::{GitAccess, git_login, isolate_git},
     limits::DOCKERFILE_MAX,
     options::{parse_extra_host, parse_network, parse_tags},
     parse::Lines,

@@ -25,8 +25,7 @@ impl Transport {
             ));
         }
 
-        let client = Client::builder()
-            .user_agent(concat!("shoal/", env!("CARGO_PKG_VERSION")))
+        let client = shoal_http::client()
             .tls_certs_merge(certificates)
             .redirect(redirect::Policy::none())
             .timeout(TIMEOUT)

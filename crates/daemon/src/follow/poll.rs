@@ -40,8 +40,7 @@ const MAX_SESSIONS: u32 = 10;
 #[derive(Debug, Default)]
 pub(super) struct Poller {
     links: Mutex<Vec<Link>>,
-    /// The HTTP clients with and without the daemon's proxy.
-    clients: [OnceLock<Option<Client>>; 2],
+    client: OnceLock<Option<Client>>,
 }
 
 /// A repository whose last poll has succeeded.
@@ -116,17 +115,9 @@ impl Poller {
             credentials,
         }: Revision<'_>,
     ) -> Option<String> {
-        let is_direct = shoal_build::bypasses_proxy(&source.url);
-        let client = self.clients[usize::from(is_direct)].get_or_init(|| {
-            let builder = Client::builder().user_agent("git/shoal");
-            if is_direct {
-                builder.no_proxy()
-            } else {
-                builder
-            }
-            .build()
-            .ok()
-        });
+        let client = self
+            .client
+            .get_or_init(|| shoal_http::client().user_agent("git/shoal").build().ok());
         let url = source.url.trim_end_matches('/');
         let mut request = client
             .as_ref()?

@@ -7,9 +7,10 @@ use std::{
     time::Duration,
 };
 
-use reqwest::{Client, Proxy, redirect::Policy};
+use reqwest::{Client, redirect::Policy};
+use shoal_http::Proxies;
 
-use super::{error::RegistryConfigError, proxy::Proxies};
+use super::error::RegistryConfigError;
 use crate::tls;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
@@ -49,16 +50,15 @@ pub(super) fn build(
         identity = client_certificate(directory)?;
     }
     let tls = tls::config(roots, identity).map_err(RegistryConfigError::Tls)?;
-    let proxies = proxies.clone();
-    let mut client = Client::builder()
-        .proxy(Proxy::custom(move |url| proxies.for_url(url)))
+    let mut client = proxies
+        .clone()
+        .client()
         .tls_backend_preconfigured(tls)
         .redirect(match kind {
             ClientKind::Downloads => Policy::default(),
             ClientKind::Requests | ClientKind::Uploads => Policy::none(),
         })
-        .connect_timeout(CONNECT_TIMEOUT)
-        .user_agent(concat!("shoal/", env!("CARGO_PKG_VERSION")));
+        .connect_timeout(CONNECT_TIMEOUT);
     // A registry responds to an upload only after storing it, which can take a long time.
     if kind != ClientKind::Uploads {
         client = client.read_timeout(READ_TIMEOUT);

@@ -7,12 +7,12 @@ use ipnet::IpNet;
 use parking_lot::Mutex;
 use percent_encoding::percent_decode_str;
 use reqwest::{Client, Url};
+use shoal_http::{Proxies, is_loopback, mask_credentials};
 
 use super::{
     auth::RegistryAuth,
     client::{self, ClientKind, Trust},
     error::{ConnectionError, RegistryConfigError, RegistryError, shown},
-    proxy::{Proxies, is_loopback, mask_credentials},
 };
 use crate::reference::HUB;
 

@@ -10,7 +10,6 @@ mod endpoint;
 mod error;
 mod exchange;
 mod manifest;
-mod proxy;
 mod retry;
 mod search;
 mod session;
@@ -28,9 +27,9 @@ pub use manifest::ManifestError;
 pub(crate) use manifest::{
     IndexEntry, MANIFEST_MAX, Manifest, OCI_CONFIG, OCI_INDEX, OCI_MANIFEST, build, choose, links,
 };
-pub use proxy::{Proxies, mask_credentials};
 pub use search::FoundRepository;
 pub(crate) use session::{Found, Resolved, Session};
+pub use shoal_http::{Proxies, mask_credentials};
 pub(crate) use upload::MountResult;
 
 use self::{

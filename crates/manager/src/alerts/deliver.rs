@@ -9,7 +9,7 @@ use std::{
 
 use futures_util::future::BoxFuture;
 use reqwest::{
-    Client, Response, StatusCode, Url,
+    Response, StatusCode, Url,
     header::{CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue, RETRY_AFTER},
     redirect,
 };
@@ -184,8 +184,7 @@ async fn send(
     headers: HeaderMap,
     body: Option<(&'static str, String)>,
 ) -> reqwest::Result<Response> {
-    let mut client = Client::builder()
-        .user_agent(concat!("shoal/", env!("CARGO_PKG_VERSION")))
+    let mut client = shoal_http::client()
         .redirect(redirect::Policy::none())
         .timeout(TIMEOUT);
     if url.scheme() == "http" {

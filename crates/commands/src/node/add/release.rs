@@ -2,7 +2,7 @@
 
 use std::{error::Error, fs, iter, path::PathBuf, time::Duration};
 
-use reqwest::{Client, Url};
+use reqwest::Url;
 use shoal_image_name::digest::Digest;
 use tokio_rustls::rustls::crypto::aws_lc_rs;
 
@@ -141,8 +141,7 @@ fn file_url(base: &Url, name: &str) -> Url {
 async fn download(url: Url, limit: u64) -> reqwest::Result<Option<Vec<u8>>> {
     // An error means that a provider is already installed.
     let _ = aws_lc_rs::default_provider().install_default();
-    let client = Client::builder()
-        .user_agent(concat!("shoal/", env!("CARGO_PKG_VERSION")))
+    let client = shoal_http::client()
         // Only TLS authenticates the checksums, so a redirect must not lead to HTTP.
         .https_only(url.scheme() == "https")
         .connect_timeout(TIMEOUT)

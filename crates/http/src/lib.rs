@@ -1,9 +1,17 @@
-//! Chooses the proxy for a URL by the rules of Go's `httpproxy` package.
+//! The proxy rules that all of Shoal's HTTP clients share. They are those of Go's `httpproxy` package.
+//!
+//! The rules of `reqwest` have no wildcards, ports or exception for loopback addresses, so they
+//! would send a request with a secret URL to a proxy that the user has excluded.
 
 use std::{fmt, net::IpAddr};
 
 use ipnet::IpNet;
-use reqwest::Url;
+use reqwest::{Client, ClientBuilder, Proxy, Url};
+
+/// Returns a client that follows the proxy settings in the environment.
+pub fn client() -> ClientBuilder {
+    Proxies::from_env().client()
+}
 
 /// Proxy settings, in the syntax of `HTTP_PROXY`, `HTTPS_PROXY` and `NO_PROXY`. An empty value is unset.
 #[derive(Clone, Default, PartialEq, Eq)]
@@ -30,6 +38,18 @@ impl Proxies {
         }
     }
 
+    /// Returns a client that follows these settings.
+    pub fn client(self) -> ClientBuilder {
+        Client::builder()
+            .proxy(Proxy::custom(move |url| self.for_url(url)))
+            .user_agent(concat!("shoal/", env!("CARGO_PKG_VERSION")))
+    }
+
+    /// Returns whether requests to `url` bypass any proxy.
+    pub fn exempts(&self, url: &str) -> bool {
+        Url::parse(url).is_ok_and(|url| self.setting_for(&url).is_none())
+    }
+
     /// Returns the settings without user names and passwords.
     #[must_use]
     pub fn masked(&self) -> Self {
@@ -41,7 +61,7 @@ impl Proxies {
     }
 
     /// Returns the proxies that are set but unusable, masked.
-    pub(super) fn invalid(&self) -> impl Iterator<Item = String> {
+    pub fn invalid(&self) -> impl Iterator<Item = String> {
         let set = [&self.http, &self.https]
             .into_iter()
             .filter(|text| !text.is_empty());
@@ -50,12 +70,12 @@ impl Proxies {
     }
 
     /// Returns the proxy for a request, or `None` for a direct connection.
-    pub(super) fn for_url(&self, url: &Url) -> Option<Url> {
+    pub fn for_url(&self, url: &Url) -> Option<Url> {
         parse(self.setting_for(url)?)
     }
 
     /// Returns the same proxy as the user wrote it, masked.
-    pub(crate) fn shown_for(&self, url: &Url) -> Option<String> {
+    pub fn shown_for(&self, url: &Url) -> Option<String> {
         self.setting_for(url)
             .filter(|text| parse(text).is_some())
             .map(mask_credentials)
@@ -144,7 +164,7 @@ fn covers(entry: &str, host: &str, port: u16) -> bool {
     }
 }
 
-pub(super) fn is_loopback(host: &str) -> bool {
+pub fn is_loopback(host: &str) -> bool {
     host == "localhost"
         || host
             .trim_matches(['[', ']'])

@@ -10,15 +10,16 @@ const MAX_SUBJECT: usize = 255;
 
 /// Returns whether the UserInfo endpoint may know more than the ID token.
 pub(crate) fn is_incomplete(token: &Value, groups_claim: &str) -> bool {
-    verdict(token).is_none() || (!groups_claim.is_empty() && token.get(groups_claim).is_none())
+    verdict(token).is_none() || (!groups_claim.is_empty() && token[groups_claim].is_null())
 }
 
 /// Returns the address and whether it is verified, if the claims have both. Microsoft Entra has
 /// its own claim for that.
 fn verdict(claims: &Value) -> Option<(&str, bool)> {
-    let flag = claims
-        .get("email_verified")
-        .or_else(|| claims.get("xms_edov"))?;
+    let mut flags = ["email_verified", "xms_edov"]
+        .into_iter()
+        .map(|name| &claims[name]);
+    let flag = flags.find(|flag| !flag.is_null())?;
     let is_verified = *flag == true || matches!(flag.as_str(), Some("true" | "1"));
     Some((claims["email"].as_str()?, is_verified))
 }
@@ -43,7 +44,7 @@ pub(crate) fn account(
     };
     // Anyone who has once received mail at an address can keep a private Google account with it.
     if token["iss"] == "https://accounts.google.com"
-        && token.get("hd").is_none()
+        && token["hd"].is_null()
         && !address.ends_with("@gmail.com")
     {
         return refused("Google vouches only for the addresses of Gmail and Google Workspace");
@@ -56,6 +57,7 @@ pub(crate) fn account(
 
     let groups = match token
         .get(groups_claim)
+        .filter(|groups| !groups.is_null())
         .unwrap_or_else(|| &user_info[groups_claim])
     {
         Value::Array(all) => all.as_slice(),

@@ -47,7 +47,7 @@ impl Transport {
         }
     }
 
-    async fn send(&self, request: HttpRequest) -> Result<HttpResponse, OidcError> {
+    pub(crate) async fn send(&self, request: HttpRequest) -> Result<HttpResponse, OidcError> {
         let action = format!("reach {}", request.uri().host().unwrap_or_default());
         let failed = |error: reqwest::Error| failed(&action, &error.without_url());
         let request = reqwest::Request::try_from(request).map_err(failed)?;

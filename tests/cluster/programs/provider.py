@@ -69,14 +69,16 @@ class Handler(http.server.BaseHTTPRequestHandler):
             self.reply(200, {
                 "issuer": ISSUER, "authorization_endpoint": f"{ISSUER}/authorize", "token_endpoint": f"{ISSUER}/token", "jwks_uri": f"{ISSUER}/keys",
                 "response_types_supported": ["code"], "subject_types_supported": ["public"], "id_token_signing_alg_values_supported": ["RS256", "none"],
+                # As in Authelia, this client may use only one of them.
+                "token_endpoint_auth_methods_supported": ["client_secret_basic", "client_secret_post"],
             })
 
     def do_POST(self):
         form = dict(urllib.parse.parse_qsl(self.rfile.read(int(self.headers["Content-Length"])).decode()))
-        asked = CODES.pop(form["code"], {})
-        if self.headers["Authorization"] != "Basic " + base64.b64encode(b"shoal:client-secret").decode():
+        login = base64.b64decode(self.headers.get("Authorization", "").removeprefix("Basic ")).decode()
+        if urllib.parse.unquote(login) not in ["shoal:client-secret", "shoal:client~secret"]:
             self.reply(401, {"error": "invalid_client"})
-        elif asked.get("code_challenge") != encode(hashlib.sha256(form["code_verifier"].encode()).digest()):
+        elif (asked := CODES.pop(form["code"], {})).get("code_challenge") != encode(hashlib.sha256(form["code_verifier"].encode()).digest()):
             self.reply(400, {"error": "invalid_grant"})
         else:
             self.reply(200, {"access_token": "unused", "token_type": "Bearer", "id_token": id_token(asked["nonce"])})

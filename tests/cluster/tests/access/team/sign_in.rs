@@ -319,3 +319,16 @@ fn the_removal_of_an_administrator_lists_what_they_have_created() {
         ],
     );
 }
+
+#[test]
+fn a_sign_in_depends_neither_on_unused_claims_nor_on_the_characters_of_the_secret() {
+    let (mut host, provider) = server();
+    shoal(&host, &format!("team add {DEVELOPER} --role read"));
+    host.operate(
+        &provider.command().replace("client-secret", "client~secret"),
+        &[],
+    );
+
+    let claims = json!({"email": DEVELOPER, "address": [], "updated_at": "yesterday"});
+    contains_all(&Visitor::new(&host).sign_in(&provider, &claims), &["#key="]);
+}

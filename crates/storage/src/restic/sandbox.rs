@@ -50,6 +50,16 @@ const SYSTEM: [&str; 15] = [
     "/etc/resolv.conf",
     "/etc/ssl",
 ];
+/// The bundles of root certificates of Debian, Fedora before and since 44, openSUSE and Alpine.
+const BUNDLES: [&str; 5] = [
+    "/etc/ssl/certs/ca-certificates.crt",
+    "/etc/pki/tls/certs/ca-bundle.crt",
+    "/etc/pki/ca-trust/extracted/pem/tls-ca-bundle.pem",
+    "/etc/ssl/ca-bundle.pem",
+    "/etc/ssl/cert.pem",
+];
+/// The host's bundle inside of the sandbox. Its own path may be a link that leads outside of [`SYSTEM`].
+const BUNDLE: &str = "/etc/roots.pem";
 const NONE: Option<&str> = None;
 
 /// The contents of a root directory. Paths inside of it are absolute.
@@ -150,6 +160,9 @@ impl Sandbox {
         for path in SYSTEM.into_iter().filter(|path| Path::new(path).exists()) {
             bind(Path::new(path), &inside(path), false)?;
         }
+        if let Some(path) = BUNDLES.iter().map(Path::new).find(|path| path.is_file()) {
+            bind(path, &inside(BUNDLE), false)?;
+        }
         for (source, path, is_writable) in &self.binds {
             bind(source, &inside(path), *is_writable)?;
         }
@@ -190,6 +203,7 @@ impl Sandbox {
         command
             .args(&self.args)
             .env_clear()
+            .env("SSL_CERT_FILE", BUNDLE)
             .envs(self.env.iter().cloned())
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())

@@ -28,6 +28,8 @@ use super::{
 
 /// From this release on, restic itself preserves all targets of links.
 const EXACT_LINKS: Release = (0, 17);
+/// The first release that has `--exclude-xattr`.
+const ATTRIBUTE_FILTERS: Release = (0, 18);
 /// Marks a backup with more such links than its tags can hold.
 const UNTAGGED_LINKS: &str = "links=untagged";
 
@@ -260,7 +262,12 @@ impl Restic {
         self.progress
             .send_modify(|now| now.total_bytes = backup.bytes);
 
-        let mut call = Call::reading(&["restore", &backup.id, "--target=/"]);
+        // restic removes the attributes that the backup lacks, which SELinux refuses for its label.
+        let mut args = vec!["restore", &backup.id, "--target=/"];
+        if self.release().await? >= Some(ATTRIBUTE_FILTERS) {
+            args.push("--exclude-xattr=security.selinux");
+        }
+        let mut call = Call::reading(&args);
         call.data = Some(directory.to_owned());
         self.run(&call).await?;
 
@@ -307,9 +314,12 @@ impl Restic {
             .map_err(|error| local("restore a symbolic link", &error))
     }
 
+    async fn release(&self) -> Result<Option<Release>, Failure> {
+        Ok(release(&self.run(&Call::reading(&["version"])).await?.text))
+    }
+
     async fn require_exact_links(&self) -> Result<(), Failure> {
-        let version = self.run(&Call::reading(&["version"])).await?;
-        if release(&version.text) >= Some(EXACT_LINKS) {
+        if self.release().await? >= Some(EXACT_LINKS) {
             return Ok(());
         }
         let message =

@@ -22,8 +22,6 @@ use crate::volumes::sets;
 
 const CHECK_INTERVAL: Duration = Duration::from_hours(24);
 const PRUNE_INTERVAL: Duration = Duration::from_hours(7 * 24);
-/// The number of jobs that run at once, which limits the load on the target and the leader.
-const MAX_JOBS: usize = 32;
 
 /// A sequence of jobs: those of a node's volumes, or with `None` those of the leader.
 pub(super) type Queue = Option<NodeId>;
@@ -75,9 +73,10 @@ pub(super) enum Work {
 
 pub(super) fn next_jobs(view: &View<'_>) -> Vec<Job> {
     let state = view.state;
-    if subject::active_config(state).is_none() {
+    let Some(config) = subject::active_config(state) else {
         return Vec::new();
-    }
+    };
+    let max_jobs = config.body.target.max_jobs();
 
     let subjects = subject::all(state);
     let read = read_by_restores(state);
@@ -126,7 +125,7 @@ pub(super) fn next_jobs(view: &View<'_>) -> Vec<Job> {
         is_free
     });
     startable
-        .take(MAX_JOBS.saturating_sub(view.running.len()))
+        .take(max_jobs.saturating_sub(view.running.len()))
         .collect()
 }
 

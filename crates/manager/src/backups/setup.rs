@@ -111,7 +111,7 @@ impl Backups {
                 nodes.push(node.id);
             }
         }
-        for batch in nodes.chunks(PROBES) {
+        for batch in nodes.chunks(PROBES.min(settings.target.max_jobs())) {
             let mut tests = Vec::new();
             for node in batch {
                 let repository = probe.clone();

@@ -55,6 +55,15 @@ impl Target {
         parse(&self.address).map_err(|reason| format!("invalid backup target: {reason}"))
     }
 
+    /// Returns how many jobs may use the target at once, which limits its load and the leader's.
+    /// Each job has one SSH connection, of which hosted SFTP servers allow as few as ten.
+    pub fn max_jobs(&self) -> usize {
+        match self.location() {
+            Ok(Location::Sftp { .. }) => 8,
+            _ => 32,
+        }
+    }
+
     /// Checks all fields. The host keys and the marker may still be empty.
     pub fn validate(&self) -> Result<(), String> {
         let location = self.location()?;

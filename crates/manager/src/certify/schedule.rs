@@ -140,8 +140,11 @@ pub(super) fn renew_in(
     window: &RenewalWindow,
     rng: &mut impl Rng,
 ) -> Timestamp {
-    // A window that ends too late would leave no time for retries.
-    let latest = issued.not_after.before(DAY);
+    // A window that ends too late would leave no time for retries. A fixed margin would exceed
+    // the life of a short certificate, and renew it at every check.
+    let validity = shoal_acme::validity(issued.certified.chain.as_bytes());
+    let life = validity.map_or(Duration::MAX, |own| own.not_after.since(own.not_before));
+    let latest = issued.not_after.before(DAY.min(life / 6));
     let (start, end) = (window.start.min(latest), window.end.min(latest));
     if window.end <= window.start || (start..=end).contains(&issued.renew_at) {
         return issued.renew_at;

@@ -63,7 +63,8 @@ if [ -z "$DESTDIR" ]; then
     # Ignore errors: many kernels have these modules built in.
     for module in overlay veth vxlan nf_tables; do modprobe -q "$module" 2>/dev/null || true; done
     grep -qw overlay /proc/filesystems || echo "warning: this kernel has no overlayfs, so each container gets a full copy of its image" >&2
-    [ -e /sys/fs/cgroup ] || die "no cgroups are mounted at /sys/fs/cgroup"
+    grep -qE '^[^ ]+ /sys/fs/cgroup(/[^ ]+)? cgroup2? ' /proc/mounts ||
+        die "no cgroups are mounted at /sys/fs/cgroup; on Alpine, start the service cgroups"
 fi
 
 # Find or build the binary.
@@ -191,6 +192,7 @@ esac
 [ -z "$DESTDIR" ] || exit 0
 
 [ -s /etc/ssl/certs/ca-certificates.crt ] || [ -s /etc/pki/tls/certs/ca-bundle.crt ] || [ -s /etc/ssl/ca-bundle.pem ] ||
+    [ -s /etc/pki/ca-trust/extracted/pem/tls-ca-bundle.pem ] ||
     echo "warning: no CA certificates were found: install the package ca-certificates, or pulls from public registries fail" >&2
 
 install_package() {
@@ -224,7 +226,7 @@ provide() {
     fi
 }
 [ -x "$restic" ] || provide restic restic backups
-provide mkfs.btrfs btrfs-progs x-protect
+provide mkfs.btrfs btrfs-progs "x-protect, or set its engine: directory"
 provide git git "shoal project follow"
 ssh_package=openssh-clients
 if command -v apt-get >/dev/null || command -v apk >/dev/null; then ssh_package=openssh-client; fi

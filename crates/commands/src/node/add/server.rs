@@ -252,7 +252,10 @@ impl Server {
             grep -qs vxlan-nodes-only /etc/shoal/daemon.json /etc/default/shoal || echo unfiltered";
         let findings = self.script("install Shoal", &script).await?;
 
-        for (package, feature) in [("restic", "backups"), ("btrfs-progs", "x-protect")] {
+        for (package, feature) in [
+            ("restic", "backups"),
+            ("btrfs-progs", "x-protect, or set its engine: directory"),
+        ] {
             let is_reported = self.warned.borrow().iter().any(|own| own.contains(package));
             if findings.contains(package) && !is_reported {
                 self.warn(&format!(

@@ -14,7 +14,7 @@ use super::{
     field::Field,
     interpolate::{Expansion, interpolate},
     limits::{self, MAX_FILES, MAX_NESTING},
-    model::{Include, Project, Service},
+    model::{Build, Include, Project, Service},
     node::{Data, Node, first_document},
     overrides,
     project_keys::{check_builds, complete_build},
@@ -49,8 +49,6 @@ pub(super) struct File<'a> {
 pub(super) struct Document {
     pub(super) project: Project,
     resets: Resets,
-    /// The services whose `build` section has no `context`.
-    default_contexts: Vec<String>,
     /// Selects the rules of `shoal deploy`.
     is_project: bool,
 }
@@ -59,16 +57,11 @@ impl Document {
     /// Merges this file over `base`, and leaves it empty.
     pub(super) fn merge_into(&mut self, base: &mut Project, report: &mut Report) {
         self.resets.clear(&[], base);
-        warn_dropped_keys("networks", &base.networks, &self.project.networks, report);
-        warn_dropped_keys("volumes", &base.volumes, &self.project.volumes, report);
-
         if self.is_project {
-            for (name, service) in &mut self.project.services.0 {
-                if let Some(base) = base.services.0.get_mut(name) {
-                    overrides::warn_kept_values(name, base, service, report);
-                    overrides::prepare(base, service);
-                }
-            }
+            overrides::prepare_project(base, &mut self.project);
+        } else {
+            warn_dropped_keys("networks", &base.networks, &self.project.networks, report);
+            warn_dropped_keys("volumes", &base.volumes, &self.project.volumes, report);
         }
         base.merge(std::mem::take(&mut self.project));
     }
@@ -159,10 +152,8 @@ impl File<'_> {
         let project = read_valid_parts(&mut root, &mut invalid);
         report.unparsed(&invalid);
         faults.add(invalid);
-        let default_contexts = super::project_keys::default_contexts(&root);
         report.file(self.name, root, faults, warnings);
         Document {
-            default_contexts,
             project,
             resets,
             is_project: self.is_project,
@@ -175,8 +166,7 @@ impl File<'_> {
             let path = ["services", name.as_str()];
             self.complete_service(&path, service, report);
             if self.is_project {
-                let is_referenced = !self.within.is_empty();
-                complete_build(&mut service.build.0, self.directory, is_referenced);
+                complete_build(&mut service.build.0, self.directory);
             } else {
                 unsupported::security_options(&path, service, report);
             }
@@ -447,6 +437,11 @@ impl File<'_> {
             let document = file.read_referenced(&self.absolute(path), &directory, report);
             document.unwrap_or_default().merge_into(&mut all, report);
         }
+        for build in all.services.0.values_mut().map(|own| &mut own.build.0) {
+            if build.context.is_empty() && *build != Build::default() {
+                build.context = directory.to_string_lossy().into_owned();
+            }
+        }
         all
     }
 
@@ -490,16 +485,6 @@ impl File<'_> {
             let file = absolute(self.directory, &base.file);
             let directory = file.parent().unwrap_or_else(|| Path::new("/"));
             let document = self.read_referenced(&file.to_string_lossy(), directory, report)?;
-            if self.is_project
-                && directory != self.directory
-                && service.build.0.context.is_empty()
-                && document.default_contexts.contains(&base.service)
-            {
-                report.warning_at(
-                    &path,
-                    "builds in the directory of the extended file, whereas Compose uses the project's; set build.context to choose",
-                );
-            }
             document.project.services.0.get(&base.service).cloned()
         };
         let Some(mut whole) = found else {
@@ -511,7 +496,6 @@ impl File<'_> {
         };
         document.resets.clear(&["services", name], &mut whole);
         if self.is_project {
-            overrides::warn_kept_values(name, &whole, &service, report);
             overrides::prepare(&mut whole, &mut service);
         }
         whole.merge(service);
@@ -619,7 +603,7 @@ fn raw(text: &str) -> Vec<dotenv::Variable> {
         .collect()
 }
 
-/// Sets the name of an external object.
+/// Moves the name of an external object from its legacy key.
 fn external(path: &[&str; 2], own: &mut String, external: &mut External, report: &mut Report) {
     if !external.external {
         return;
@@ -629,7 +613,5 @@ fn external(path: &[&str; 2], own: &mut String, external: &mut External, report:
         report.problem(path, "sets both name and external.name; use only name");
     } else if !older.is_empty() {
         *own = older;
-    } else if own.is_empty() {
-        path[1].clone_into(own);
     }
 }

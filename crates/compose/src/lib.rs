@@ -358,6 +358,7 @@ pub fn load(sources: &Sources, stack: &str, interpolates: bool) -> Result<Loaded
     }
     let mut project = whole.project;
     version(&mut project.version);
+    name_external(&mut project);
     protect::warn_of_top_level(&project, &mut report);
     if !sources.default_profiles.is_empty() && environment.marked.is_empty() {
         environment.set_default(PROFILES, &sources.default_profiles.join(","));
@@ -406,6 +407,7 @@ pub fn generated(name: &str, content: &serde_json::Value) -> Loaded {
 
     let mut project = file.parse(&format!("{content:#}"), &mut report).project;
     file.complete(&mut project, &mut report);
+    name_external(&mut project);
     references::resolve(&mut project, &mut report);
     dotted_names::rename(&mut project, &mut report);
     Loaded {
@@ -416,6 +418,25 @@ pub fn generated(name: &str, content: &serde_json::Value) -> Loaded {
         selection: Selection::default(),
         attributes: BTreeMap::new(),
         environment,
+    }
+}
+
+/// Names the external objects after their keys. A later file may still make one the project's own.
+fn name_external(project: &mut Project) {
+    let networks = project
+        .networks
+        .iter_mut()
+        .map(|(key, own)| (key, &own.external, &mut own.name));
+    let volumes = project
+        .volumes
+        .iter_mut()
+        .map(|(key, own)| (key, &own.external, &mut own.name));
+    let files = project.secrets.iter_mut().chain(&mut project.configs);
+    let files = files.map(|(key, own)| (key, &own.external, &mut own.name));
+    for (key, external, name) in networks.chain(volumes).chain(files) {
+        if external.external && name.is_empty() {
+            name.clone_from(key);
+        }
     }
 }
 

@@ -1,8 +1,52 @@
 //! The merge rules in which Compose differs from `docker stack`.
 
-use std::path::Path;
+use std::{collections::BTreeMap, mem::take, path::Path};
 
-use super::{model::Service, report::Report, service_parts::FileUse, startup::Condition};
+use super::{
+    field::Field,
+    model::{FileObject, Project, Service},
+    service_parts::FileUse,
+};
+
+/// Adjusts both projects, so that merging `over` into `base` gives the same result as in Compose.
+pub(super) fn prepare_project(base: &mut Project, over: &mut Project) {
+    for (name, service) in &mut over.services.0 {
+        if let Some(base) = base.services.0.get_mut(name) {
+            prepare(base, service);
+        }
+    }
+
+    // Compose refuses an object with two sources, so there the later source replaces the earlier.
+    let replace_source = |base: &mut FileObject, over: &FileObject| {
+        if !over.file.is_empty() || !over.environment.is_empty() || over.content.is_some() {
+            (base.file, base.environment, base.content, base.external) = Default::default();
+        }
+    };
+    inherit(&mut base.secrets, &mut over.secrets, replace_source);
+    inherit(&mut base.configs, &mut over.configs, replace_source);
+    inherit(&mut base.volumes, &mut over.volumes, |base, over| {
+        base.external.external &= over.driver.is_empty() && over.driver_opts.is_empty();
+    });
+    inherit(&mut base.networks, &mut over.networks, |base, over| {
+        let pools = &mut base.ipam.config;
+        pools.retain(|old| over.ipam.config.iter().all(|new| new.subnet != old.subnet));
+    });
+}
+
+/// Gives each object of `over` the keys of its earlier definition, which `docker stack` would drop.
+fn inherit<T: Field>(
+    base: &mut BTreeMap<String, T>,
+    over: &mut BTreeMap<String, T>,
+    adjust: impl Fn(&mut T, &T),
+) {
+    for (name, own) in over {
+        if let Some(mut whole) = base.remove(name) {
+            adjust(&mut whole, own);
+            whole.merge(take(own));
+            *own = whole;
+        }
+    }
+}
 
 /// Adjusts both services, so that merging `over` into `base` gives the same result as in Compose.
 pub(super) fn prepare(base: &mut Service, over: &mut Service) {
@@ -12,41 +56,17 @@ pub(super) fn prepare(base: &mut Service, over: &mut Service) {
     remove_replaced(&mut base.devices.0, &over.devices.0, device_target);
     remove_replaced(&mut base.tmpfs, &over.tmpfs, first_part);
 
+    base.environment.forget_unset(&over.environment);
+    base.build.0.args.forget_unset(&over.build.0.args);
+    // A dependency without a condition has the default one, not the inherited one.
+    base.depends_on
+        .0
+        .retain(|name, _| !over.depends_on.0.contains_key(name));
+
     if let (Some(base), Some(over)) = (&mut base.healthcheck, &over.healthcheck)
         && over.disable
     {
         base.test.0.clear();
-    }
-}
-
-/// Warns about the inherited values that Compose would drop. They are kept, because deployed
-/// projects may depend on them.
-pub(super) fn warn_kept_values(name: &str, base: &Service, over: &Service, report: &mut Report) {
-    for (variable, value) in &over.environment.0 {
-        if value.is_none()
-            && base
-                .environment
-                .0
-                .get(variable)
-                .is_some_and(Option::is_some)
-        {
-            report.warning_at(
-                &["services", name, "environment", variable],
-                "keeps its inherited value, whereas Compose unsets it; to unset it, use !reset",
-            );
-        }
-    }
-
-    for (service, dependency) in &over.depends_on.0 {
-        let inherited = base.depends_on.0.get(service);
-        if dependency.condition.is_empty()
-            && inherited.is_some_and(|old| old.known_condition() != Some(Condition::Started))
-        {
-            report.warning_at(
-                &["services", name, "depends_on", service],
-                "keeps its inherited condition, whereas Compose uses service_started; set condition to choose",
-            );
-        }
     }
 }
 

@@ -116,26 +116,15 @@ pub(super) fn warn_invalid_values(root: &Node, warnings: &mut Warnings) {
     }
 }
 
-/// Returns the services whose `build` section has options, but no `context`.
-pub(super) fn default_contexts(root: &Node) -> Vec<String> {
-    let lacks_context =
-        |build: &Node| !build.entries().is_empty() && build.get("context").is_none();
-    let services = root.get("services").map_or(&[][..], Node::entries).iter();
-    services
-        .filter(|service| service.value.get("build").is_some_and(lacks_context))
-        .map(|service| service.key.clone())
-        .collect()
-}
-
-/// Resolves the paths of a build against `directory`. `is_referenced` is true for an included or extended file, whose default
-/// context is its own directory.
-pub(super) fn complete_build(build: &mut Build, directory: &Path, is_referenced: bool) {
+/// Resolves the paths of a build against `directory`. A missing context stays empty, because it is
+/// the directory of the project that uses the service, and not that of an extended file.
+pub(super) fn complete_build(build: &mut Build, directory: &Path) {
     let resolve = |path: &mut String| {
         if !is_remote(path) && !path.contains("://") && !path.starts_with("service:") {
             *path = absolute(directory, path).to_string_lossy().into_owned();
         }
     };
-    if !build.context.is_empty() || (is_referenced && *build != Build::default()) {
+    if !build.context.is_empty() {
         resolve(&mut build.context);
     }
     build.additional_contexts.values_mut().for_each(resolve);

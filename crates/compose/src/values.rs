@@ -94,6 +94,13 @@ pub struct Variables(
     BTreeSet<String>,
 );
 
+impl Variables {
+    /// Removes the values that `over` lists without one, and that the client's environment lacks.
+    pub(super) fn forget_unset(&mut self, over: &Self) {
+        self.0.retain(|name, _| over.0.get(name) != Some(&None));
+    }
+}
+
 impl Field for Variables {
     fn read(node: &Node) -> Result<Self, Faults> {
         let all = optional_pairs(node)?;

@@ -252,17 +252,11 @@ fn a_service_that_is_never_restarted_is_a_migration_unless_it_serves() {
 }
 
 #[test]
-fn kept_and_ignored_values_get_a_warning() {
+fn ignored_values_get_a_warning() {
     let base = "services: {b: {build: {target: t}, environment: {SHOAL_UNSET: x}, \
                 depends_on: {db: {condition: service_healthy}}}}";
     for (keys, expected) in [
         ("build: .", None),
-        ("user: u", Some("set build.context")),
-        (
-            "environment: [SHOAL_UNSET]",
-            Some("keeps its inherited value"),
-        ),
-        ("depends_on: [db]", Some("keeps its inherited condition")),
         ("depends_on: 5", Some("must be a list of services")),
         (
             "depends_on: {db: {required: maybe}}",

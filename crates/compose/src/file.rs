@@ -13,7 +13,7 @@ use super::{
     fault::Faults,
     field::Field,
     interpolate::{Expansion, interpolate},
-    limits::{self, MAX_FILES, MAX_NESTING},
+    limits::{self, MAX_FILES, MAX_NESTING, Size},
     model::{Build, Include, Project, Service},
     node::{Data, Node, first_document},
     overrides,
@@ -135,6 +135,9 @@ impl File<'_> {
             report.unparsed(&faults);
             pwd::record(&mounts, &root, self.environment, report);
             super::home::record(&mounts, &devices, &root, self.environment, report);
+        }
+        if !report.spend(Size::of_file(&root)) {
+            return Document::default();
         }
         let mut resets = Resets::take(&mut root);
         if self.is_project {
@@ -322,7 +325,7 @@ impl File<'_> {
         report: &mut Report,
     ) -> Vec<dotenv::Variable> {
         let name = self.absolute(&file.path);
-        if file.is_optional && !Path::new(&name).exists() {
+        if report.is_too_large() || (file.is_optional && !Path::new(&name).exists()) {
             return Vec::new();
         }
         let text = match input_files::read(&name) {
@@ -332,6 +335,9 @@ impl File<'_> {
                 return Vec::new();
             }
         };
+        if !report.spend(Size::of_env_file(&text)) {
+            return Vec::new();
+        }
         if file.format == "raw" {
             return raw(&text);
         }
@@ -379,6 +385,9 @@ impl File<'_> {
         directory: &Path,
         report: &mut Report,
     ) -> Option<Document> {
+        if report.is_too_large() {
+            return None;
+        }
         report.references += 1;
         if report.references > MAX_FILES || self.within.len() >= MAX_NESTING {
             let message = format!(
@@ -449,6 +458,9 @@ impl File<'_> {
     fn extend(&self, document: &mut Document, report: &mut Report) {
         let names: Vec<String> = document.project.services.0.keys().cloned().collect();
         for name in names {
+            if report.is_too_large() {
+                return;
+            }
             let service = self.extended(document, &name, &mut Vec::new(), report);
             if let Some(service) = service {
                 document.project.services.0.insert(name, service);
@@ -494,6 +506,7 @@ impl File<'_> {
             );
             return Some(service);
         };
+        report.spend(Size::of(&whole.write()));
         document.resets.clear(&["services", name], &mut whole);
         if self.is_project {
             overrides::prepare(&mut whole, &mut service);

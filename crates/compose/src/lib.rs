@@ -356,6 +356,7 @@ pub fn load(sources: &Sources, stack: &str, interpolates: bool) -> Result<Loaded
         document.merge_into(&mut whole.project, &mut report);
         whole.project.extensions = extensions;
     }
+    report.size.check()?;
     let mut project = whole.project;
     version(&mut project.version);
     name_external(&mut project);

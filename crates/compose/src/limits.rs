@@ -4,6 +4,9 @@ use std::collections::BTreeMap;
 
 use serde_saphyr::granit_parser::{Event, Parser};
 
+use super::node::{Data, Node};
+use crate::error::LoadError;
+
 /// Keys and values of one file, with aliases expanded.
 pub(super) const MAX_VALUES: usize = 250_000;
 /// Text of one file, with aliases expanded.
@@ -16,10 +19,91 @@ pub(super) const MAX_INSERTED_BYTES: usize = 16 << 20;
 /// Files read for one project; a file counts each time it is included or extended.
 pub(super) const MAX_FILES: usize = 2000;
 
+/// The whole project, after every alias, variable, `include`, `extends`, env file and port range
+/// has been expanded. The limits of single files would allow their product.
+const MAX_PROJECT: Size = Size {
+    values: 1_000_000,
+    bytes: 128 << 20,
+};
+/// A port has a mode, a protocol and two numbers.
+const VALUES_PER_PORT: usize = 4;
+
 #[derive(Debug, Clone, Copy, Default)]
-struct Size {
+pub(super) struct Size {
     values: usize,
     bytes: usize,
+}
+
+impl Size {
+    pub(super) fn of(node: &Node) -> Self {
+        let mut size = Self {
+            values: 1,
+            bytes: node.as_text().map_or(0, str::len),
+        };
+        if let Data::List(items) = &node.data {
+            for item in items {
+                size.add(Self::of(item));
+            }
+        }
+        for entry in node.entries() {
+            size.add(Self {
+                values: 1,
+                bytes: entry.key.len(),
+            });
+            size.add(Self::of(&entry.value));
+        }
+        size
+    }
+
+    /// Also counts the ports that the file's ranges stand for, without creating them.
+    pub(super) fn of_file(root: &Node) -> Self {
+        let mut size = Self::of(root);
+        let services = root.get("services").map(Node::entries).unwrap_or_default();
+        let lists = services
+            .iter()
+            .filter_map(|service| service.value.get("ports")?.as_list().ok());
+        for port in lists.flatten() {
+            let text = port
+                .get("published")
+                .unwrap_or(port)
+                .as_text()
+                .unwrap_or_default();
+            let ranges = text.split([':', '/']).filter_map(|part| {
+                let (first, last) = part.split_once('-')?;
+                last.trim()
+                    .parse::<u16>()
+                    .ok()?
+                    .checked_sub(first.trim().parse().ok()?)
+            });
+            size.values += usize::from(ranges.max().unwrap_or(0)) * VALUES_PER_PORT;
+        }
+        size
+    }
+
+    /// Each line may have a name and a value.
+    pub(super) fn of_env_file(text: &str) -> Self {
+        Self {
+            values: 2 * text.lines().count(),
+            bytes: text.len(),
+        }
+    }
+
+    pub(super) fn add(&mut self, other: Self) {
+        self.values += other.values;
+        self.bytes += other.bytes;
+    }
+
+    /// Fails if this is too large for a project.
+    pub(super) fn check(self) -> Result<(), LoadError> {
+        if self.values <= MAX_PROJECT.values && self.bytes <= MAX_PROJECT.bytes {
+            return Ok(());
+        }
+        Err(LoadError::message(format!(
+            "the project has more than {} keys and values or {} MiB of text once its includes, extended services, env files and port ranges are expanded: split it into several projects",
+            MAX_PROJECT.values,
+            MAX_PROJECT.bytes >> 20
+        )))
+    }
 }
 
 /// Measures a YAML document without expanding its aliases. Returns the line at which it exceeds a limit, and the limit. Syntax errors
@@ -55,8 +139,7 @@ pub(super) fn exceeded(yaml: &str) -> Option<(usize, String)> {
             }
             _ => continue,
         };
-        total.values += added.values;
-        total.bytes += added.bytes;
+        total.add(added);
         let limit = if total.values > MAX_VALUES {
             format!("has more than {MAX_VALUES} keys and values once its aliases are expanded")
         } else if total.bytes > MAX_TEXT_BYTES {

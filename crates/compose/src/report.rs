@@ -9,6 +9,7 @@ use std::{
 use super::{
     check::Warnings,
     fault::Faults,
+    limits::Size,
     node::{Data, Node},
     service_parts::{Element, Mount},
 };
@@ -51,6 +52,10 @@ pub struct Report {
     sources: Vec<Source>,
     /// How often another file was included or extended.
     pub(super) references: usize,
+    /// The services that others extend, whose errors count even if they are not deployed.
+    pub(super) extended: BTreeSet<String>,
+    /// What the project has expanded to so far.
+    pub(super) size: Size,
     /// The resolved sources of the bind mounts that have a relative path.
     pub relative_sources: BTreeSet<String>,
     /// The sources of the bind mounts that start with `$PWD`, each with its normalized path.
@@ -90,6 +95,17 @@ pub struct Report {
 }
 
 impl Report {
+    /// Counts a part of the project before it is expanded. Returns `false` if the project is too
+    /// large, in which case the caller leaves that part out and the loader fails.
+    pub(super) fn spend(&mut self, size: Size) -> bool {
+        self.size.add(size);
+        !self.is_too_large()
+    }
+
+    pub(super) fn is_too_large(&self) -> bool {
+        self.size.check().is_err()
+    }
+
     /// Drops the errors about the value at `path`, because the value turned out to be unused.
     pub(super) fn forget(&mut self, path: &[&str]) {
         let field = Some(path.join("."));

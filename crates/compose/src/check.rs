@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use shoal_api_types::convert::options;
+
 use super::{
     fault::Faults,
     keys::{KEYS, Role},
@@ -168,6 +170,27 @@ fn misspelled_extension(path: &str, entry: &Entry) -> Option<&'static str> {
     }
 }
 
+/// Returns the label that does what an extension of a service is named after.
+fn meant_label(path: &str, entry: &Entry) -> Option<&'static str> {
+    const LABELS: [&str; 4] = [
+        options::AUTOSCALE,
+        options::SCHEDULE,
+        options::VOLUMES,
+        options::WRITERS,
+    ];
+
+    let parent = path.strip_suffix(&entry.key)?;
+    let word = entry.key.strip_prefix("x-")?;
+    let word = match word.strip_prefix("shoal-").unwrap_or(word) {
+        "cron" => "schedule",
+        word => word,
+    };
+    let mut labels = LABELS
+        .into_iter()
+        .filter(|_| matches!(parent, "services.*." | "services.*.deploy."));
+    labels.find(|label| nearest(word, &[&label[options::PREFIX.len()..]]).is_some())
+}
+
 /// Returns whether the entry is kept.
 fn visit(
     entry: &mut Entry,
@@ -188,6 +211,12 @@ fn visit(
                 &format!("has no effect; did you mean {key}?"),
                 entry.line,
             );
+        }
+
+        if let Some(label) = meant_label(path, entry).filter(|_| is_project) {
+            let message =
+                format!("has no effect; did you mean the label {label} under deploy.labels?");
+            warnings.add(&entry.key, &message, entry.line);
         }
 
         // Other tools may use this key, with their own format.

@@ -1,9 +1,14 @@
 //! Selects a project's files with `COMPOSE_FILE`.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
-use super::{Sources, environment::Environment, report::Report};
-use crate::error::{LoadError, Result};
+use super::{
+    Sources, environment::Environment, file::parse_yaml, project::name_in, report::Report,
+};
+use crate::{
+    error::{LoadError, Result},
+    input_files,
+};
 
 const SEPARATOR: &str = if cfg!(windows) { ";" } else { ":" };
 
@@ -31,13 +36,26 @@ pub(super) fn apply(
         return Ok(false);
     };
 
-    // Release 0.3.0 deployed the default file, and the variable often adds development settings.
+    // The variable often adds development settings, which must not reach production.
     if let Some(default) = default {
         if files != [here.join(default)] {
             let flags: Vec<_> = files
                 .iter()
                 .map(|file| format!("--file {}", file.display()))
                 .collect();
+            let name = |files: &[PathBuf]| {
+                let texts = files.iter().flat_map(|file| input_files::read_file(file));
+                name_in(texts.flat_map(|text| parse_yaml(&text)), &environment)
+            };
+            // Ignoring the variable would run the command on another project than the user expects.
+            if let Some(other) =
+                name(&files).filter(|own| Some(own) != name(&[here.join(default)]).as_ref())
+            {
+                return Err(LoadError::message(format!(
+                    "COMPOSE_FILE selects the project {other}, but {default} is another one: pass {}, or --file {default}",
+                    flags.join(" ")
+                )));
+            }
             notify(format!(
                 "WARNING: COMPOSE_FILE is ignored, because {default} exists. To use its files, pass {}",
                 flags.join(" ")
@@ -84,6 +102,7 @@ mod tests {
             ("compose.yaml", "services: {a: {image: default}}"),
             ("parts/.env", "NAME=inner\nTAG=inner"),
             ("parts/a.yaml", "services: {a: {image: '$NAME:$TAG'}}"),
+            ("staging.yaml", "name: staging"),
             ("b.yaml", "services: {b: {image: extra}}"),
         ] {
             fs::write(root.path().join(name), text).unwrap();
@@ -124,5 +143,17 @@ mod tests {
             .unwrap_err()
             .to_string();
         assert!(error.starts_with("COMPOSE_FILE names"), "{error}");
+    }
+
+    #[test]
+    fn a_variable_that_names_another_project_is_refused() {
+        let variables = format!("COMPOSE_FILE=compose.yaml{SEPARATOR}staging.yaml");
+        let error = images(&variables, Some("compose.yaml"))
+            .unwrap_err()
+            .to_string();
+        assert!(
+            error.starts_with("COMPOSE_FILE selects the project staging"),
+            "{error}"
+        );
     }
 }

@@ -121,12 +121,12 @@ pub struct Outline {
 impl Outline {
     pub fn read(given: &Sources) -> Result<Self> {
         let mut found = given.clone();
-        if found.compose_file.is_empty() {
+        if found.compose_file.is_empty()
+            && !file_variable::apply(&mut found, Path::new(""), default_file(), &drop)?
+        {
             found.compose_file.extend(default_file().map(str::to_owned));
         }
-        if found.compose_file.is_empty()
-            && !file_variable::apply(&mut found, Path::new(""), None, &drop)?
-        {
+        if found.compose_file.is_empty() {
             return Err(LoadError::message(
                 "no compose.yaml in this directory: change to the project's directory, or pass --file FILE",
             ));

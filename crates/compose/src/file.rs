@@ -90,6 +90,10 @@ impl File<'_> {
     pub(super) fn parse(&self, text: &str, report: &mut Report) -> Document {
         let mut root = match parse_yaml(text) {
             Ok(root) if matches!(root.data, Data::Map(_)) => root,
+            // An optional override is often written as `${FILE:-/dev/null}`.
+            Ok(_) if self.name == "/dev/null" && !self.within.is_empty() => {
+                return Document::default();
+            }
             Ok(root) => {
                 let message = if root.data == Data::Null {
                     "is empty: "
@@ -206,6 +210,9 @@ impl File<'_> {
                 external(&path, &mut object.name, &mut object.external, report);
                 if !object.external.external && !object.file.is_empty() {
                     object.file = self.absolute(&object.file);
+                }
+                if !self.within.is_empty() && !object.environment.is_empty() {
+                    object.value.0 = self.environment.get(&object.environment);
                 }
             }
         }
@@ -481,6 +488,7 @@ impl File<'_> {
             return Some(service);
         };
         let path = ["services", name, "extends"];
+        report.extended.insert(base.service.clone());
         seen.push(name.to_owned());
         if seen.len() > MAX_NESTING {
             let path = ["services", &seen[0], "extends"];

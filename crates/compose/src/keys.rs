@@ -42,7 +42,7 @@ pub const KEYS: &[(&str, Role)] = &[
     ("include.project_directory", Works),
     (
         "models",
-        Refused("is not supported: nodes have no model runner"),
+        Ignored("has no effect: nodes have no model runner"),
     ),
     ("name", Works),
     ("networks", Works),

@@ -22,6 +22,7 @@ pub mod keys;
 mod limits;
 pub mod model;
 pub mod node;
+mod normalize;
 mod overrides;
 mod project;
 pub mod project_keys;
@@ -199,7 +200,10 @@ impl Loaded {
         if object.environment.is_empty() {
             return input_files::read_content(&object.file);
         }
-        let value = self.environment.known(&object.environment);
+        let value = self
+            .environment
+            .known(&object.environment)
+            .or_else(|| object.value.0.clone());
         value.map(String::into_bytes).ok_or_else(|| {
             LoadError::message(format!("variable {} is not set", object.environment))
         })
@@ -377,6 +381,7 @@ pub fn load(sources: &Sources, stack: &str, interpolates: bool) -> Result<Loaded
     }
     remove_inactive(&mut project, &active, &mut report);
     if sources.is_project {
+        normalize::apply(&mut project, &environment, &mut report);
         report.variables.collect(&mut project, &environment);
         references::resolve(&mut project, &mut report);
         dotted_names::rename(&mut project, &mut report);
@@ -458,6 +463,11 @@ fn remove_inactive(project: &mut Project, active: &[String], report: &mut Report
         if !stays {
             report.inactive.push(name.replace('.', "-"));
             report.forget(&["services", name, "env_file"]);
+            if !report.extended.contains(name) {
+                for key in ["credential_spec", "models", "provider"] {
+                    report.forget(&["services", name, key]);
+                }
+            }
             service.profiles.retain(|name| !name.is_empty());
             let profiles = service.profiles.join(", ");
             let message = match profiles.as_str() {

@@ -243,6 +243,8 @@ sections! {
         file: String = "file";
         content: Option<String> = "content";
         environment: String = "environment";
+        /// The value of that variable in an included project. Compose files cannot set this key.
+        value: Unwritten = "value";
         external: External = "external";
         labels: Map = "labels" with pairs;
         driver: String = "driver";
@@ -350,6 +352,32 @@ fn order(node: &Node) -> Result<String, Faults> {
     match node.as_text() {
         Some(order @ ("start-first" | "stop-first")) => Ok(order.to_owned()),
         _ => Err(node.fault("must be one of the following: \"start-first\", \"stop-first\"")),
+    }
+}
+
+/// A value that `config` does not print, because it may be a secret.
+#[derive(Clone, Default, derive_more::Debug)]
+#[debug("Unwritten")]
+pub struct Unwritten(pub(crate) Option<String>);
+
+/// Only the fields that differ from their default are written.
+impl PartialEq for Unwritten {
+    fn eq(&self, _: &Self) -> bool {
+        true
+    }
+}
+
+impl Field for Unwritten {
+    fn read(_: &Node) -> Result<Self, Faults> {
+        Ok(Self(None))
+    }
+
+    fn merge(&mut self, over: Self) {
+        self.0 = over.0.or_else(|| self.0.take());
+    }
+
+    fn write(&self) -> Node {
+        Node::default()
     }
 }
 

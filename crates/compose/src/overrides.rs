@@ -19,7 +19,13 @@ pub(super) fn prepare_project(base: &mut Project, over: &mut Project) {
     // Compose refuses an object with two sources, so there the later source replaces the earlier.
     let replace_source = |base: &mut FileObject, over: &FileObject| {
         if !over.file.is_empty() || !over.environment.is_empty() || over.content.is_some() {
-            (base.file, base.environment, base.content, base.external) = Default::default();
+            (
+                base.file,
+                base.environment,
+                base.value,
+                base.content,
+                base.external,
+            ) = Default::default();
         }
     };
     inherit(&mut base.secrets, &mut over.secrets, replace_source);

@@ -89,6 +89,8 @@ pub(super) fn name_in(
         let text = root.get("name")?.as_text()?;
         match Expansion::default().substitute(text, &|name| variables.get(name)) {
             Ok(name) if name.is_empty() => None,
+            // Other names keep their capitals, with which they are deployed.
+            Ok(name) if name.contains(['.', ' ']) => Some(normalized(&name)),
             expanded => Some(expanded.unwrap_or_default()),
         }
     })
@@ -97,7 +99,12 @@ pub(super) fn name_in(
 /// Derives a project name from its directory.
 pub(super) fn name_of(directory: &Path) -> String {
     let name = directory.file_name().unwrap_or_default();
-    let mut name = name.to_string_lossy().to_lowercase();
+    normalized(&name.to_string_lossy())
+}
+
+/// Removes the characters that Compose removes from a project's name.
+fn normalized(name: &str) -> String {
+    let mut name = name.to_lowercase();
     name.retain(|c| c.is_ascii_alphanumeric() || c == '-' || c == '_');
     name.trim_start_matches(['-', '_']).to_owned()
 }

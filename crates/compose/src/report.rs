@@ -27,8 +27,9 @@ struct Source {
 struct Problem {
     /// The file name and the line, if they are known.
     location: Option<(String, usize)>,
-    /// The path of the field, joined with dots. It is printed before the message.
+    /// The path of the field, joined with dots.
     field: Option<String>,
+    /// It begins with the field, if there is one.
     message: String,
 }
 
@@ -36,9 +37,6 @@ impl fmt::Display for Problem {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if let Some((file, line)) = &self.location {
             write!(f, "{file}:{line}: ")?;
-        }
-        if let Some(field) = &self.field {
-            write!(f, "{field}: ")?;
         }
         f.write_str(&self.message)
     }
@@ -124,7 +122,11 @@ impl Report {
     /// Records a file's tree, errors and warnings.
     pub(super) fn file(&mut self, name: &str, root: Node, faults: Faults, warnings: Warnings) {
         for fault in faults.sorted() {
-            self.error(Some((name, fault.line)), fault);
+            self.problems.push(Problem {
+                location: Some((name.to_owned(), fault.line)),
+                field: Some(fault.path.join(".")),
+                message: fault.to_string(),
+            });
         }
         self.warnings.push((name.to_owned(), warnings));
         self.sources.push(Source {
@@ -261,7 +263,7 @@ impl Report {
         self.problems.push(Problem {
             location,
             field: Some(path.join(".")),
-            message: message.to_string(),
+            message: format!("{}: {message}", path.join(".")),
         });
     }
 

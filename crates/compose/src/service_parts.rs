@@ -155,7 +155,15 @@ impl Element for Port {
 
     /// Parses the long syntax. `published` may be a range, because `docker compose config` writes ranges that way.
     fn long(node: &Node) -> Result<Vec<Self>, Faults> {
-        let Some((first, last)) = node.get("published").and_then(range_of) else {
+        // An unset variable leaves the choice of the port to the cluster.
+        let range = |own: &Node| {
+            if own.as_text() == Some("") {
+                Some((0, 0))
+            } else {
+                range_of(own)
+            }
+        };
+        let Some((first, last)) = node.get("published").and_then(range) else {
             return Ok(vec![Self::read(node)?]);
         };
         let mut node = node.clone();

@@ -398,22 +398,7 @@ fn steps(service: &mut Service, short: &str, environment: &Environment, uses: &m
 fn fixed_secrets(project: &Project) -> BTreeMap<String, String> {
     let mut secrets = BTreeMap::new();
     for (key, secret) in &project.secrets {
-        let has_other_use = project.services.0.values().any(|service| {
-            let routes = service
-                .routes
-                .0
-                .iter()
-                .chain(service.deploy.labels.values());
-            let mut options = routes.flat_map(|route| route.split(','));
-            options.any(|option| option.contains('=') && option.ends_with(key.as_str()))
-                || service
-                    .build
-                    .0
-                    .secrets
-                    .0
-                    .iter()
-                    .any(|used| used.source == *key)
-        });
+        let has_other_use = project.services.0.values().any(|own| own.reads_secret(key));
         if has_other_use || !secret.name.is_empty() || !secret.template_driver.is_empty() {
             secrets.insert(key.clone(), secret.environment.clone());
         }

@@ -569,3 +569,138 @@ fn an_unrelated_extension_is_ignored_but_a_misspelled_option_is_refused() {
         assert_eq!(Project::read(&root).is_ok(), is_valid, "{text}");
     }
 }
+
+#[test]
+fn small_files_that_multiply_each_other_are_refused() {
+    let services = |count, keys: &str| {
+        let all = (0..count).map(|n| format!("s{n}: {{image: x, {keys}}}"));
+        all.collect::<Vec<_>>().join(", ")
+    };
+    let names: Vec<_> = (0..2000).map(|n| format!("K{n}")).collect();
+    let base = format!("base: {{image: x, environment: [{}]}}", names.join(", "));
+    for text in [
+        format!("services: {{{}}}", services(5, "ports: ['1-65535']")),
+        format!("services: {{{base}, {}}}", services(300, "extends: base")),
+        format!("services: {{{}}}", services(300, "env_file: many.env")),
+        format!("include: [{}]", ["base.yaml"; 600].join(", ")),
+    ] {
+        let included = format!("x-list: [{}]", names.join(", "));
+        let files = [
+            ("compose.yaml", &*text),
+            ("base.yaml", &included),
+            ("many.env", &names.join("\n")),
+        ];
+        let (_directory, sources) = written(1, &files);
+
+        let error = load_project(&sources, Some("s")).unwrap_err().to_string();
+        assert!(error.starts_with("the project has more than"), "{error}");
+    }
+}
+
+#[test]
+fn forms_that_only_compose_accepts_get_their_plain_meaning() {
+    for (written, plain) in [
+        (
+            "healthcheck: {test: x, disable: true}",
+            "healthcheck: {disable: true}",
+        ),
+        ("dns: '${UNSET_RESOLVER:-}'", "tty: false"),
+        (
+            "ports: [{target: 80, published: '', protocol: TCP}]",
+            "ports: [{target: 80, protocol: tcp}]",
+        ),
+        ("memswap_limit: -1", "tty: false"),
+        (
+            "extra_hosts: ['a=10.0.0.1,10.0.0.2']",
+            "extra_hosts: ['a=10.0.0.1', 'a=10.0.0.2']",
+        ),
+        (
+            "volumes: ['data:/v', 'data:/v'], secrets: [p, p]",
+            "volumes: ['data:/v'], secrets: [p]",
+        ),
+        (
+            "deploy: {restart_policy: {condition: always}}",
+            "deploy: {restart_policy: {condition: any}}",
+        ),
+    ] {
+        let text = format!("services: {{a: {{image: x, {written}}}, b: {{image: x, {plain}}}}}");
+        let services = loaded_as(true, &[&text]).project.services.0;
+        assert_eq!(services["a"], services["b"], "{written}");
+    }
+}
+
+#[test]
+fn only_what_is_deployed_must_be_valid() {
+    let text = "
+        name: my.app
+        include: [{path: [/dev/null]}]
+        services: {a: {image: x}, tunnel: {profiles: [dev], provider: {type: tunnel}}}
+        networks: {n: {ipam: {config: [{subnet: 172.30.9.1/24}]}}}
+        secrets: {lost: {file: none}, unset: {environment: UNSET_KEY}, shared: {file: e.env}}";
+    let loaded = loaded_as(true, &[text]);
+
+    assert_eq!(loaded.name, "myapp");
+    assert_eq!(
+        loaded.project.networks["n"].ipam.config[0].subnet,
+        "172.30.9.0/24"
+    );
+    assert_eq!(
+        loaded.project.secrets.keys().collect::<Vec<_>>(),
+        ["shared"]
+    );
+}
+
+#[test]
+fn what_would_run_with_another_meaning_is_refused() {
+    for (rest, error) in [
+        (
+            "a: {image: x, depends_on: {b: {condition: healthy}}}, b: {image: x}}",
+            "must have the condition",
+        ),
+        (
+            "a: {image: x, volumes: ['data:/v']}}\nvolumes: {data: {driver_opts: {o: bind, device: ./data}}}",
+            "not an absolute path",
+        ),
+        (
+            "a: {extends: b, profiles: !reset []}, b: {profiles: [base], provider: {}}}",
+            "runs only containers",
+        ),
+    ] {
+        let (_directory, sources) = written(1, &[("compose.yaml", &format!("services: {{{rest}"))]);
+        let report = load_project(&sources, Some("s")).unwrap().report;
+        let printed = report.check().unwrap_err().to_string();
+        assert!(printed.contains(error), "{printed}");
+    }
+}
+
+#[test]
+fn a_secret_of_an_included_project_gets_its_value_from_that_project() {
+    let files = [
+        ("compose.yaml", "include: [wiki/compose.yaml]"),
+        (
+            "wiki/compose.yaml",
+            "secrets: {key: {environment: WIKI_KEY}}",
+        ),
+        ("wiki/.env", "WIKI_KEY=sesame"),
+    ];
+    let (_directory, sources) = written(1, &files);
+    let loaded = load_project(&sources, Some("s")).unwrap();
+
+    assert_eq!(
+        loaded.content(&loaded.project.secrets["key"]).unwrap(),
+        b"sesame"
+    );
+    assert!(!loaded.to_yaml().contains("sesame"));
+}
+
+#[test]
+fn an_extension_that_is_named_after_a_label_gets_that_label_suggested() {
+    for key in ["x-schedule", "x-shedule", "x-cron"] {
+        let text = format!("services: {{a: {{image: x, {key}: '0 4 * * *'}}}}");
+        let warnings = loaded_as(true, &[&text]).report.warnings().join("\n");
+        assert!(
+            warnings.contains("did you mean the label shoal.schedule"),
+            "{key}"
+        );
+    }
+}

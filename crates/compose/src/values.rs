@@ -280,7 +280,8 @@ pub(super) fn hosts(node: &Node) -> Result<Vec<String>, Faults> {
     } else {
         for line in Vec::<String>::read(node)? {
             let pair = line.split_once('=').or_else(|| line.split_once(':'));
-            hosts.extend(pair.map(|(host, ip)| (host.to_owned(), ip.to_owned())));
+            let Some((host, ips)) = pair else { continue };
+            hosts.extend(ips.split(',').map(|ip| (host.to_owned(), ip.to_owned())));
         }
     }
     let line = |(host, ip): &(String, String)| format!("{host}:{}", without_brackets(ip));

@@ -1,6 +1,7 @@
 # Every key of the Compose Specification that a stack takes, so that a test can see what changes without it. The files are
 # told apart by their marks, since some keys exclude others.
 ### whole.yml
+models: {chat: {model: chat}}
 name: whole
 version: "3.8"
 include:

@@ -133,6 +133,9 @@ impl StoredFile {
     pub const MAX_BYTES: usize = 256 << 10;
 }
 
+/// The pathspecs that select the files which Git stores through a filter such as git-crypt.
+pub const FILTERED: [&str; 2] = [":(exclude,attr:!filter)", ":(exclude,attr:filter=lfs)"];
+
 /// The tool whose ciphertext no application can read.
 pub const GIT_CRYPT: &str = "git-crypt";
 

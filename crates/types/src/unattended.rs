@@ -42,6 +42,10 @@ pub struct Job {
     pub attributes: BTreeMap<PathBuf, Attributes>,
     /// The paths among those whose content is stored too.
     pub stored: Vec<PathBuf>,
+    /// The commit's submodules, by absolute path.
+    pub submodules: Vec<PathBuf>,
+    /// Its files that have a Git filter other than LFS. No filter runs in the checkout.
+    pub filtered: Vec<PathBuf>,
     /// The project's registry logins, for its builds.
     pub logins: BTreeMap<String, Sensitive>,
     pub rollout: Option<Rollout>,

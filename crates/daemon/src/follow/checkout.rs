@@ -6,8 +6,8 @@ use shoal_process::TOOL_USER;
 use shoal_types::{
     git::{GitError, GitErrorKind as Kind},
     object::SourceCommit,
-    selection::Selection,
-    unattended::{CHECKOUT, Inputs},
+    selection::{FILTERED, Selection},
+    unattended::{CHECKOUT, Inputs, Job},
 };
 use tokio::time::{Instant, sleep};
 
@@ -231,24 +231,23 @@ impl<'a> Checkout<'a> {
         })
     }
 
-    /// Returns the object ID of each unpacked path.
-    pub(super) async fn unpack(mut self) -> Result<BTreeMap<String, String>> {
+    /// Returns the object ID of each unpacked path. `job` learns which of them lack their real content.
+    pub(super) async fn unpack(mut self, job: &mut Job) -> Result<BTreeMap<String, String>> {
         let bytes = check(&self.entries, self.selected)?;
-        let found = self
-            .search(r"^version https://git-lfs\.github\.com/spec/v1$", &["*"])
-            .await?;
-        let found: std::collections::BTreeSet<&str> = found.split('\0').collect();
-        // A larger file only quotes a pointer.
-        let is_pointer = |entry: &&Entry| entry.size < 1024 && found.contains(&*entry.path);
-        if let Some(entry) = self.entries.iter().find(is_pointer) {
-            return Err(unsupported(entry, "is stored with Git LFS"));
-        }
 
         // Attributes such as `eol` can make the files larger than their objects.
         self.max_bytes = self.check_space(bytes).await? + MAX_BYTES;
         self.run(&["checkout", "--quiet", "--", &self.pathspec("*")])
             .await?;
         self.check_space(0).await?;
+
+        let absolute = |name: &str| Path::new(CHECKOUT).join(name);
+        let submodules = self.entries.iter().filter(|entry| entry.mode == SUBMODULE);
+        job.submodules = submodules.map(|entry| absolute(&entry.path)).collect();
+        let filtered = self
+            .run(&[&["ls-files", "-z"], &FILTERED[..]].concat())
+            .await?;
+        job.filtered = filtered.split_terminator('\0').map(absolute).collect();
         Ok(self
             .entries
             .into_iter()
@@ -338,9 +337,6 @@ fn check(entries: &[Entry], directory: &str) -> Result<u64> {
             "the commit has no directory /{directory}, so nothing was changed: add it, or follow another with URL#BRANCH:DIRECTORY"
         )));
     }
-    if let Some(entry) = entries.iter().find(|entry| entry.mode == SUBMODULE) {
-        return Err(unsupported(entry, "is a submodule"));
-    }
 
     let sizes = entries.iter().map(|entry| entry.size.max(BLOCK));
     match sizes.fold(0, u64::saturating_add) {
@@ -355,13 +351,6 @@ fn check(entries: &[Entry], directory: &str) -> Result<u64> {
 fn too_large(excess: &str) -> GitError {
     Kind::TooLarge.error(format!(
         "the repository {excess}: remove files, or deploy it from CI"
-    ))
-}
-
-fn unsupported(entry: &Entry, reason: &str) -> GitError {
-    Kind::Unsupported.error(format!(
-        "{} {reason}, which the cluster does not fetch: commit the content itself, or deploy from CI",
-        printable(&entry.path, 200)
     ))
 }
 
@@ -382,10 +371,7 @@ mod tests {
             Ok(300_004_096)
         );
         assert_eq!(checked(&[large, large]), Err(Kind::TooLarge));
-        assert_eq!(
-            checked(&["160000 commit 3c -\tshop/theme"]),
-            Err(Kind::Unsupported)
-        );
+        assert_eq!(checked(&["160000 commit 3c -\tshop/theme"]), Ok(BLOCK));
         assert_eq!(checked(&[]), Err(Kind::Directory));
     }
 }

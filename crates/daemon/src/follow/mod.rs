@@ -117,7 +117,7 @@ impl Runner {
                 }
                 name => name,
             };
-            let (ids, files) = (checkout.unpack().await?, root.join(&CHECKOUT[1..]));
+            let (ids, files) = (checkout.unpack(&mut job).await?, root.join(&CHECKOUT[1..]));
             shoal_engine::on_disk(|| stored::add(&files, &git.stored, &ids, &mut job))?;
         }
 

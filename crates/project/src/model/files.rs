@@ -10,8 +10,8 @@ use super::hazard::Hazard;
 #[derive(Debug, Default)]
 pub(crate) struct Files {
     pub record: SourceRecord,
-    /// The tool that has encrypted each of [`SourceRecord::encrypted`].
-    pub tools: BTreeMap<String, &'static str>,
+    /// What is wrong with each of [`SourceRecord::encrypted`].
+    pub defects: BTreeMap<String, Defect>,
     /// The file of each secret and config, by its name in the cluster.
     pub data: BTreeMap<String, String>,
     /// The names of those whose file exists, but has at most a line break or spaces.
@@ -34,4 +34,17 @@ pub(crate) struct Files {
     pub is_takeover: bool,
     /// The cluster's first commit is the one that is already live.
     pub is_live_commit: bool,
+}
+
+/// Why a path does not have the content that the services expect.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Defect {
+    /// Has the name of the tool.
+    Encrypted(&'static str),
+    /// A Git filter would have changed the file.
+    Filtered,
+    /// The file is a Git LFS pointer.
+    Pointer,
+    /// The path is an empty submodule, or is inside of one.
+    Submodule,
 }

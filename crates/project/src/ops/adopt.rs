@@ -32,9 +32,16 @@ pub async fn prepare(cx: &Context, name: &str, file: &Value) -> Result<Desired> 
     if let Ok(survey) = &mut survey {
         survey.project.variables = None;
     }
-    let prepared = prepare::run(cx, &Options::default(), loaded, survey, Stack(name))
-        .boxed_local()
-        .await?;
+    let prepared = prepare::run(
+        cx,
+        &Options::default(),
+        loaded,
+        survey,
+        Stack(name),
+        Default::default(),
+    )
+    .boxed_local()
+    .await?;
 
     let mut desired = prepared.desired;
     steps::initializers_first(&mut desired.services);

@@ -3,7 +3,7 @@
 use futures_util::{FutureExt as _, future::LocalBoxFuture};
 use shoal_api_types::wire::DataEntry;
 use shoal_compose::{Loaded, Sources, load_with_notices, selection::relative};
-use shoal_types::{object::project::Action, selection::GIT_CRYPT, unattended::Job};
+use shoal_types::{object::project::Action, unattended::Job};
 
 use crate::{
     error::{Error, Result},
@@ -157,16 +157,18 @@ async fn from_files(
         expiry,
         ..Source::default()
     };
+    let mut checkout = translate::unfetched::Checkout::read(&loaded.directory, cx.caller.job());
     source.files = survey.as_ref().ok().map(|survey| {
         translate::origin::read(
             &mut loaded,
             sources,
             &survey.project,
             cx.caller.job(),
+            &mut checkout,
             !options.services.is_empty(),
         )
     });
-    let prepared = prepare::run(cx, options, loaded, survey, Stack(&name))
+    let prepared = prepare::run(cx, options, loaded, survey, Stack(&name), checkout)
         .boxed_local()
         .await;
     let prepared = prepared.inspect_err(|_| cx.notes(&source.ignored_override))?;
@@ -180,14 +182,11 @@ async fn from_files(
         !options.services.is_empty(),
     );
     if let Some(files) = &mut source.files {
-        files.tools.extend(
-            prepared
-                .doubts
-                .locked
-                .iter()
-                .map(|path| (relative(path, &source.directory), GIT_CRYPT)),
-        );
-        files.record.encrypted = files.tools.keys().cloned().collect();
+        let of_builds = prepared.doubts.defects.iter();
+        files
+            .defects
+            .extend(of_builds.map(|(path, own)| (relative(path, &source.directory), *own)));
+        files.record.encrypted = files.defects.keys().cloned().collect();
         files.lasting = crate::plan::lasting::find(&prepared, files, &source.directory);
         let ids = files.lasting.iter().map(|hazard| hazard.id.clone());
         files.record.accepted.extend(ids);

@@ -50,7 +50,14 @@ pub async fn prepare(
     };
     found.ports = Default::default();
 
-    let prepared = prepare::run(cx, &options, start.loaded, start.survey, Stack(stack.0));
+    let prepared = prepare::run(
+        cx,
+        &options,
+        start.loaded,
+        start.survey,
+        Stack(stack.0),
+        Default::default(),
+    );
     let mut prepared = prepared.boxed_local().await?;
     share_digests(cx, &mut prepared).await;
     let (desired, existing) = (&prepared.desired, &prepared.survey.existing);

@@ -8,7 +8,7 @@ use shoal_types::selection::{DEFAULT_FILES, GIT_CRYPT, Selection, SourceRecord};
 use super::hazards::secrets;
 use crate::model::{
     desired::Desired,
-    files::Files,
+    files::{Defect, Files},
     hazard::{Hazard, Kind},
     spec::{has_stopped, routes, runs_once},
     step::{Content, Plan, Step},
@@ -217,7 +217,7 @@ impl Files {
     /// An application may decrypt its own files, so ciphertext that was deployed before is accepted.
     fn ciphertext(&self, live: Option<&SourceRecord>, plan: &Plan) -> Vec<Hazard> {
         let mut hazards = Vec::new();
-        for (path, tool) in &self.tools {
+        for (path, defect) in &self.defects {
             let replaces = plan.steps.iter().any(|step| matches!(step, Step::Store(_, spec, Content::Replaced) if self.data.get(&spec.name) == Some(path)));
             let is_first = !plan.steps.iter().any(|step| {
                 matches!(step, Step::Keep(_)) || step.write().is_some_and(|new| new.old.is_some())
@@ -225,7 +225,7 @@ impl Files {
             let is_new = match live {
                 Some(live) => !live.encrypted.contains(path),
                 None => {
-                    *tool == GIT_CRYPT
+                    !matches!(defect, Defect::Encrypted(tool) if *tool != GIT_CRYPT)
                         || replaces
                         || self.is_takeover
                         || (self.record.is_checkout && is_first)
@@ -235,24 +235,47 @@ impl Files {
                 continue;
             }
 
-            let fix = if self.record.is_checkout {
-                format!(
-                    "In a checkout that has the plain file, run: shoal project follow --store {path}"
-                )
-            } else {
-                "Decrypt it first".to_owned()
-            };
-            let hazard = Hazard::new(
-                Kind::Secret,
-                path,
-                "",
-                &format!(
-                    "{path} is encrypted with {tool}, so the services would get its ciphertext. {fix}"
-                ),
-            );
-            hazards.push(hazard);
+            hazards.push(defect.hazard(path, self.record.is_checkout));
         }
         hazards
+    }
+}
+
+impl Defect {
+    /// `is_checkout` means that the files come from the cluster's own checkout.
+    fn hazard(self, path: &str, is_checkout: bool) -> Hazard {
+        let store = format!(
+            "In a checkout that has the plain file, run: shoal project follow --store {path}"
+        );
+        let commit = "The cluster does not fetch it: commit the content itself, or deploy from CI";
+        let (kind, problem, local_fix, cluster_fix) = match self {
+            Self::Encrypted(tool) => (
+                Kind::Secret,
+                format!("is encrypted with {tool}, so the services would get its ciphertext"),
+                "Decrypt it first",
+                store.as_str(),
+            ),
+            Self::Filtered => (
+                Kind::Secret,
+                "has a Git filter that has not run, so the services would get what the repository stores".to_owned(),
+                "Set up that filter, and check the file out again",
+                store.as_str(),
+            ),
+            Self::Pointer => (
+                Kind::Setting,
+                "is stored with Git LFS, so the services would get only its pointer".to_owned(),
+                "Run git lfs pull",
+                commit,
+            ),
+            Self::Submodule => (
+                Kind::Setting,
+                "is a submodule without its files, or a part of one".to_owned(),
+                "Run git submodule update --init --recursive",
+                commit,
+            ),
+        };
+        let fix = if is_checkout { cluster_fix } else { local_fix };
+        Hazard::new(kind, path, "", &format!("{path} {problem}. {fix}"))
     }
 }
 

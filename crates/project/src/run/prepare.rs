@@ -37,6 +37,7 @@ use crate::{
         project::{Facts, Translation, translate},
         route_keys::{PAGES, ROLLBACK},
         subset,
+        unfetched::Checkout,
     },
 };
 
@@ -46,6 +47,7 @@ pub(crate) async fn run(
     mut loaded: Loaded,
     survey: Result<FullSurvey>,
     stack: Stack<'_>,
+    checkout: Checkout,
 ) -> Result<Prepared> {
     let read = async {
         let mut survey = survey?;
@@ -75,7 +77,7 @@ pub(crate) async fn run(
         mut builds,
         uploads,
         notes,
-    } = translated?;
+    } = translated.map_err(|error| error.wrap("", checkout.hint()))?;
     let (
         Facts {
             mut existing,
@@ -148,7 +150,7 @@ pub(crate) async fn run(
             )
             .await?;
     }
-    let mut doubts = Doubts::new(&loaded, is_unattended);
+    let mut doubts = Doubts::new(&loaded, is_unattended, checkout);
     let built = builds::build(
         cx,
         builds,

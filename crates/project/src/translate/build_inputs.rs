@@ -8,17 +8,18 @@ use std::{
 use shoal_compose::{Loaded, input_files};
 use shoal_types::selection::GIT_CRYPT;
 
-use super::origin;
+use super::{origin, unfetched::Checkout};
 use crate::model::{
     build::{BuildInputs, BuildSpec},
     credentials::secret_in,
+    files::Defect,
 };
 
 /// The doubtful inputs of a project's builds.
 #[derive(Debug, Default)]
 pub(crate) struct Doubts {
-    /// The files that git-crypt has locked.
-    pub locked: Vec<PathBuf>,
+    /// The paths that lack their real content.
+    pub defects: Vec<(PathBuf, Defect)>,
     /// The env files with secrets that a Dockerfile takes without naming them, as `COPY . .` does.
     pub copied: BTreeSet<PathBuf>,
     /// Services read the secrets in `.env`, although `--env-file` names another file.
@@ -26,12 +27,13 @@ pub(crate) struct Doubts {
     /// The project's env files that have secrets.
     env_files: Vec<PathBuf>,
     is_checkout: bool,
+    checkout: Checkout,
 }
 
 impl Doubts {
     /// `is_checkout` means that the files come from the cluster's own checkout. Its env files are
     /// in the repository, or were stored for that purpose.
-    pub(crate) fn new(loaded: &Loaded, is_checkout: bool) -> Self {
+    pub(crate) fn new(loaded: &Loaded, is_checkout: bool, checkout: Checkout) -> Self {
         let files = loaded.report.env_files.iter().filter(|_| !is_checkout);
         let files =
             files.filter(|path| input_files::read_file(path).is_ok_and(|own| has_secret(&own)));
@@ -41,6 +43,7 @@ impl Doubts {
             has_unreplaced_secrets: unreplaced.is_some_and(|path| env_files.contains(path)),
             env_files,
             is_checkout,
+            checkout,
             ..Self::default()
         }
     }
@@ -50,13 +53,18 @@ impl Doubts {
         let may_be_locked =
             self.is_checkout || parents.any(|parent| parent.join(".gitattributes").exists());
         // Listing the inputs reads the build context again.
-        if !may_be_locked && self.env_files.is_empty() {
+        if !may_be_locked
+            && self.env_files.is_empty()
+            && !self.checkout.may_have_defects(Path::new(&build.path))
+        {
             return;
         }
 
         for (.., path) in inputs.files().into_iter().flatten() {
             if may_be_locked && origin::encryption(&path) == Some(GIT_CRYPT) {
-                self.locked.push(path);
+                self.defects.push((path, Defect::Encrypted(GIT_CRYPT)));
+            } else if let Some(defect) = self.checkout.defect(&path) {
+                self.defects.push((path_clean::clean(path), defect));
             } else if self.is_env_file(&path) && !is_named(&path, &build.dockerfile_text()) {
                 self.copied.insert(path);
             }

@@ -36,4 +36,5 @@ pub(crate) mod route_keys;
 pub mod route_order;
 pub(crate) mod subset;
 pub mod traefik;
+pub(crate) mod unfetched;
 pub mod variables;

@@ -14,9 +14,18 @@ use shoal_types::{
     unattended::{CHECKOUT, Job},
 };
 
-use super::paths::{content, guess::Local};
+use super::{
+    ignored::git_root,
+    paths::{content, guess::Local},
+    unfetched::Checkout,
+};
 use crate::{
-    model::{files::Files, spec::mounts, stack::Stack, survey::Survey},
+    model::{
+        files::{Defect, Files},
+        spec::mounts,
+        stack::Stack,
+        survey::Survey,
+    },
     platform,
 };
 
@@ -29,6 +38,7 @@ pub(crate) fn read(
     sources: &Sources,
     survey: &Survey,
     job: Option<&Job>,
+    checkout: &mut Checkout,
     is_partial: bool,
 ) -> Files {
     let (history, directory) = (&survey.history, loaded.directory.clone());
@@ -124,7 +134,10 @@ pub(crate) fn read(
         used.push(path);
     }
 
+    let mut defects = BTreeMap::new();
     for path in used {
+        defects.append(&mut checkout.defects(path));
+
         // A directory may have any encrypted data, but git-crypt's only if the checkout is locked.
         if root.is_some()
             && let Local::Directory(names) = content::survey(path)
@@ -133,14 +146,14 @@ pub(crate) fn read(
                 .iter()
                 .map(|name| path.join(name))
                 .filter(|inner| encryption(inner) == Some(GIT_CRYPT));
-            files
-                .tools
-                .extend(locked.map(|inner| (relative(&inner, &directory), GIT_CRYPT)));
+            defects.extend(locked.map(|inner| (inner, Defect::Encrypted(GIT_CRYPT))));
         }
-        files
-            .tools
-            .extend(encryption(path).map(|tool| (relative(path, &directory), tool)));
+        defects.extend(encryption(path).map(|tool| (path.clone(), Defect::Encrypted(tool))));
     }
+    let defects = defects.into_iter();
+    files.defects = defects
+        .map(|(path, own)| (relative(&path, &directory), own))
+        .collect();
 
     files
 }
@@ -210,12 +223,6 @@ pub(crate) fn mounted_paths<'a>(
         }
     }
     paths
-}
-
-pub(crate) fn git_root(directory: &Path) -> Option<&Path> {
-    directory
-        .ancestors()
-        .find(|parent| parent.join(".git").exists())
 }
 
 fn digest(path: &Path) -> String {

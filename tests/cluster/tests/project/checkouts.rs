@@ -192,3 +192,54 @@ volumes: {{data: }}
         &["--accept setting:shop_db:/init"],
     );
 }
+
+#[test]
+fn content_that_git_has_not_fetched_matters_only_if_the_project_uses_it() {
+    let (host, git) = start();
+    let pointer = "version https://git-lfs.github.com/spec/v1\noid sha256:00\nsize 1\n";
+    for (name, text) in [
+        ("compose.yaml", &*project("")),
+        ("media/.gitattributes", "*.png filter=lfs"),
+        ("media/logo.png", pointer),
+        ("conf/.gitattributes", "*.ini filter=crypt"),
+        ("conf/app.ini", "scrambled"),
+        (
+            ".gitmodules",
+            "[submodule \"theme\"]\npath = theme\nurl = ../theme.git",
+        ),
+        ("Dockerfile", "FROM busybox:1\nCOPY media /media"),
+    ] {
+        git.write(name, text);
+    }
+    let first = git.push("Start");
+    fs::create_dir(git.work().join("theme")).unwrap();
+    git.git(&[
+        "update-index",
+        "--add",
+        "--cacheinfo",
+        &format!("160000,{first},theme"),
+    ]);
+    git.push("Add a submodule");
+    git.follow(&host, "shop", "", &BUSYBOX).success("follow");
+
+    for (keys, hazard) in [
+        ("volumes: ['./media:/in:ro']", "setting:media/logo.png"),
+        ("build: .", "setting:media/logo.png"),
+        ("volumes: ['./theme:/in:ro']", "setting:theme"),
+        ("volumes: ['./conf:/in:ro']", "secret:conf/app.ini"),
+    ] {
+        let text = project(keys);
+        let is_built = keys.starts_with("build");
+        git.write(
+            "compose.yaml",
+            &if is_built {
+                text.replace("image: 'busybox:1', ", "")
+            } else {
+                text
+            },
+        );
+        fails_with(&try_shoal(&host, &deploy_line(&git)), &[hazard]);
+        git.push("Use it");
+        fails_with(&try_shoal(&host, SYNC), &[hazard]);
+    }
+}

@@ -16,18 +16,15 @@ use crate::containers::rootless;
 #[test]
 fn what_cannot_be_checked_out_is_refused_by_name() {
     let (host, git) = start();
-    let pointer = "version https://git-lfs.github.com/spec/v1\noid sha256:00\nsize 1\n";
-    git.write("lfs/video", pointer);
     git.write(
         "ports/compose.yaml",
         &project("ports: ['8001:1', '8002:2'], cap_add: [NET_ADMIN]"),
     );
     git.write("[my] shop/compose.yaml", &project(""));
     git.write("zeros", &"0".repeat(10_000_000));
-    let commit = git.push("Start");
+    git.push("Start");
     let add = |entry: String| git.git(&["update-index", "--add", "--cacheinfo", &entry]);
     let zeros = git.git(&["rev-parse", "HEAD:zeros"]);
-    add(format!("160000,{commit},module/theme"));
     for copy in 0..51 {
         add(format!("100644,{zeros},large/{copy}"));
     }
@@ -37,8 +34,6 @@ fn what_cannot_be_checked_out_is_refused_by_name() {
     for (fragment, errors) in [
         ("#master", &["no branch or tag master", "(main)"][..]),
         ("#main:zeros", &["no directory /zeros"]),
-        ("#main:lfs", &["lfs/video is stored with Git LFS"]),
-        ("#main:module", &["module/theme is a submodule"]),
         ("#main:large", &["500 MB when unpacked"]),
         ("#main:ports", &["port=8001", "port=8002", "cap=NET_ADMIN"]),
         ("/other", &["Check the repository's path"]),

@@ -15,7 +15,11 @@ use crate::{
     error::{Error, Result},
     platform,
     run::git::git,
-    translate::{ignored::FILTERED, origin, paths::content},
+    translate::{
+        ignored::{FILTERED, git_root},
+        origin,
+        paths::content,
+    },
 };
 
 /// The Git checkout around the working directory. Names are relative to its root.
@@ -32,7 +36,7 @@ pub struct Repository {
 impl Repository {
     pub async fn open() -> Option<Self> {
         let here = std::env::current_dir().ok()?;
-        let root = origin::git_root(&here)?;
+        let root = git_root(&here)?;
         let list = async |args: &[&str]| -> Option<BTreeSet<String>> {
             let text = git(root, &[&["ls-files", "-z"], args].concat()).await?;
             Some(text.split_terminator('\0').map(str::to_owned).collect())

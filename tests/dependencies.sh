@@ -85,6 +85,11 @@ ci_dependencies() {
     backups=${XDG_CACHE_HOME:-$HOME/.cache}/shoal-tests/backups
     [ -x "$backups/bin/rclone" ] || micromamba create --quiet --yes --prefix "$backups" --channel conda-forge rclone restic
 
+    # The newest Compose, for crates/compose/tests/against_compose.
+    local newest=${XDG_CACHE_HOME:-$HOME/.cache}/shoal-tests/compose
+    export SHOAL_TEST_COMPOSE=$newest/bin/docker-compose
+    [ -x "$SHOAL_TEST_COMPOSE" ] || micromamba create --quiet --yes --prefix "$newest" --channel conda-forge docker-compose
+
     # For the workflow in docs/ci.md.
     actionlint=${XDG_CACHE_HOME:-$HOME/.cache}/shoal-tests/actionlint
     [ -x "$actionlint/bin/actionlint" ] || micromamba create --quiet --yes --prefix "$actionlint" --channel conda-forge actionlint

@@ -17,6 +17,7 @@ pub(crate) struct Conditions {
     pub(crate) rootless: bool,
     /// The binaries of earlier releases are available.
     pub(crate) releases: bool,
+    pub(crate) compose: bool,
 }
 
 /// Tests whose names contain `pattern` are skipped.
@@ -71,6 +72,11 @@ pub(crate) fn skips(conditions: Conditions) -> Vec<Skip> {
             "::with_releases::",
             "SHOAL_RELEASES names no directory with earlier releases; tests/releases.sh builds them",
         ),
+        (
+            !conditions.compose,
+            "with_compose::",
+            "SHOAL_TEST_COMPOSE names no Compose program; tests/run.sh --ci installs one",
+        ),
     ];
     conditional
         .into_iter()
@@ -123,6 +129,7 @@ mod tests {
             wireguard: present,
             rootless: present,
             releases: present,
+            compose: present,
         };
         assert_eq!(conditional(all(true)), ["encrypted::without_wireguard"]);
         assert_eq!(
@@ -132,6 +139,7 @@ mod tests {
                 "encrypted::with_wireguard",
                 "containers::rootless::",
                 "::with_releases::",
+                "with_compose::",
             ]
         );
     }

@@ -113,6 +113,7 @@ pub(crate) fn run(words: &[String]) -> Result<()> {
         wireguard: skips::kernel_has_wireguard(),
         rootless: skips::allows_rootless(),
         releases: releases.is_some(),
+        compose: std::env::var_os("SHOAL_TEST_COMPOSE").is_some(),
     });
     if tier == Tier::Default {
         return run_default(&skips);

@@ -42,6 +42,7 @@ fn missing(commands: &[&str], host: &str) -> Vec<String> {
             wireguard: all,
             rootless: true,
             releases: true,
+            compose: true,
         })
     });
     for skip in ci

@@ -3,6 +3,7 @@
 use std::{
     collections::BTreeMap,
     path::{Path, PathBuf},
+    sync::Arc,
 };
 
 use super::{
@@ -224,25 +225,46 @@ impl File<'_> {
     }
 
     fn complete_service(&self, path: &[&str; 2], service: &mut Service, report: &mut Report) {
-        let own = std::mem::take(&mut service.environment.0);
+        if self.is_project {
+            // Stored variables go to the services that list their file. A `.env` of another directory
+            // therefore needs another name, or its services would get the main project's secrets.
+            for file in service.env_file.iter_mut().chain(&mut service.label_file) {
+                if self.root != self.directory && Path::new(&file.path).is_relative() {
+                    file.path = relative(&absolute(self.directory, &file.path), self.root);
+                }
+            }
+        } else {
+            self.read_list_files(path[1], service, report);
+        }
+        for (index, mount) in service.volumes.0.iter_mut().enumerate() {
+            let path = [path[0], path[1], "volumes", &index.to_string()];
+            self.complete_mount(&path, mount, report);
+        }
+    }
+
+    /// Reads the env files and label files of all services of the merged project. A later file can
+    /// replace those lists, and must then also replace the values that they would have given.
+    pub(super) fn read_all_list_files(&self, project: &mut Project, report: &mut Report) {
+        let scopes = std::mem::take(&mut report.scopes);
+        for (name, service) in &mut project.services.0 {
+            let environment = scopes.get(name).map_or(self.environment, AsRef::as_ref);
+            File {
+                environment,
+                ..*self
+            }
+            .read_list_files(name, service, report);
+        }
+    }
+
+    fn read_list_files(&self, name: &str, service: &mut Service, report: &mut Report) {
+        let path = ["services", name];
         let mut variables = BTreeMap::new();
         let mut around = ServiceVariables {
-            written: own,
+            written: std::mem::take(&mut service.environment.0),
             listed: BTreeMap::new(),
         };
-        // Stored variables go to the services that list their file. A `.env` of another directory
-        // therefore needs another name, or its services would get the main project's secrets.
-        let directory = if self.is_project {
-            self.root
-        } else {
-            self.directory
-        };
-        let base = File { directory, ..*self };
-        for file in &mut service.env_file {
-            if directory != self.directory && Path::new(&file.path).is_relative() {
-                file.path = relative(&absolute(self.directory, &file.path), directory);
-            }
-            variables.extend(base.env_file(path[1], file, &mut around, report));
+        for file in &service.env_file {
+            variables.extend(self.env_file(name, file, &mut around, report));
         }
         variables.extend(around.written);
         let hooks = service.pre_start.iter_mut();
@@ -269,10 +291,6 @@ impl File<'_> {
         }
         labels.append(&mut service.labels);
         service.labels = labels;
-        for (index, mount) in service.volumes.0.iter_mut().enumerate() {
-            let path = [path[0], path[1], "volumes", &index.to_string()];
-            self.complete_mount(&path, mount, report);
-        }
     }
 
     /// Reads one env file of a service, or the files that replace it in this environment.
@@ -457,6 +475,13 @@ impl File<'_> {
             if build.context.is_empty() && *build != Build::default() {
                 build.context = directory.to_string_lossy().into_owned();
             }
+        }
+        let scope = Arc::new(environment);
+        for name in all.services.0.keys() {
+            report
+                .scopes
+                .entry(name.clone())
+                .or_insert_with(|| scope.clone());
         }
         all
     }

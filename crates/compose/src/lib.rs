@@ -339,18 +339,18 @@ pub fn load(sources: &Sources, stack: &str, interpolates: bool) -> Result<Loaded
         environment.set_default(PROJECT_NAME, &name);
     }
 
+    let main = File {
+        name: first,
+        directory: &directory,
+        root: &directory,
+        environment: &environment,
+        interpolates,
+        is_project: sources.is_project,
+        within: &[],
+    };
     let mut whole = Document::default();
     for (n, (name, text)) in files.iter().zip(texts).enumerate() {
-        let file = File {
-            name,
-            directory: &directory,
-            root: &directory,
-            environment: &environment,
-            interpolates,
-            is_project: sources.is_project,
-            within: &[],
-        };
-        let mut document = file.load(text, &mut report);
+        let mut document = File { name, ..main }.load(text, &mut report);
         if n == 0 {
             whole = document;
             continue;
@@ -360,8 +360,11 @@ pub fn load(sources: &Sources, stack: &str, interpolates: bool) -> Result<Loaded
         document.merge_into(&mut whole.project, &mut report);
         whole.project.extensions = extensions;
     }
-    report.size.check()?;
     let mut project = whole.project;
+    if sources.is_project {
+        main.read_all_list_files(&mut project, &mut report);
+    }
+    report.size.check()?;
     version(&mut project.version);
     name_external(&mut project);
     protect::warn_of_top_level(&project, &mut report);
@@ -413,6 +416,7 @@ pub fn generated(name: &str, content: &serde_json::Value) -> Loaded {
 
     let mut project = file.parse(&format!("{content:#}"), &mut report).project;
     file.complete(&mut project, &mut report);
+    file.read_all_list_files(&mut project, &mut report);
     name_external(&mut project);
     references::resolve(&mut project, &mut report);
     dotted_names::rename(&mut project, &mut report);

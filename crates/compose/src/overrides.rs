@@ -62,6 +62,13 @@ pub(super) fn prepare(base: &mut Service, over: &mut Service) {
     remove_replaced(&mut base.devices.0, &over.devices.0, device_target);
     remove_replaced(&mut base.tmpfs, &over.tmpfs, first_part);
 
+    // A repeated file keeps its first place, and so its precedence.
+    for (base, over) in [
+        (&base.env_file, &mut over.env_file),
+        (&base.label_file, &mut over.label_file),
+    ] {
+        over.retain(|new| base.iter().all(|old| old.path != new.path));
+    }
     base.environment.forget_unset(&over.environment);
     base.build.0.args.forget_unset(&over.build.0.args);
     // A dependency without a condition has the default one, not the inherited one.

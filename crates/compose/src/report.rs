@@ -52,6 +52,8 @@ pub struct Report {
     pub(super) references: usize,
     /// The services that others extend, whose errors count even if they are not deployed.
     pub(super) extended: BTreeSet<String>,
+    /// The variables of each included service's own project.
+    pub(super) scopes: BTreeMap<String, std::sync::Arc<super::Environment>>,
     /// What the project has expanded to so far.
     pub(super) size: Size,
     /// The resolved sources of the bind mounts that have a relative path.

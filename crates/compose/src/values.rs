@@ -95,7 +95,7 @@ pub struct Variables(
 );
 
 impl Variables {
-    /// Removes the values that `over` lists without one, and that the client's environment lacks.
+    /// Removes the values that `over` lists without one.
     pub(super) fn forget_unset(&mut self, over: &Self) {
         self.0.retain(|name, _| over.0.get(name) != Some(&None));
     }

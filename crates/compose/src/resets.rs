@@ -5,23 +5,8 @@ use super::{
     node::{Data, Entry, Node},
 };
 
-/// The service keys that an empty string or zero resets in Compose, but not in `docker stack`.
-const RESET_IF_EMPTY: [&str; 14] = [
-    "cpuset",
-    "domainname",
-    "hostname",
-    "ipc",
-    "mem_limit",
-    "mem_reservation",
-    "memswap_limit",
-    "network_mode",
-    "oom_score_adj",
-    "pid",
-    "pids_limit",
-    "stop_signal",
-    "user",
-    "working_dir",
-];
+/// The service keys whose single value is added to the inherited ones, or is required.
+const NOT_RESET_IF_EMPTY: [&str; 5] = ["build", "dns", "dns_search", "image", "tmpfs"];
 
 /// The paths of the values that are not merged.
 #[derive(Debug, Default)]
@@ -35,20 +20,30 @@ impl Resets {
         resets
     }
 
-    /// Adds the keys in [`RESET_IF_EMPTY`] that a file sets to an empty string or zero.
+    /// Adds the values of services that are an empty string or zero, such as `0s`. They equal their
+    /// field's default, but replace an inherited value in Compose, unlike in `docker stack`.
     pub(super) fn add_empty_values(&mut self, root: &Node) {
-        for service in root.get("services").map_or(&[][..], Node::entries) {
-            for entry in service.value.entries() {
-                let is_empty = entry.value.data == Data::Int(0)
-                    || matches!(entry.value.as_text(), Some("" | "0"));
-                if is_empty && RESET_IF_EMPTY.contains(&entry.key.as_str()) {
-                    self.0.push(vec![
-                        "services".to_owned(),
-                        service.key.clone(),
-                        entry.key.clone(),
-                    ]);
-                }
+        if let Some(services) = root.get("services") {
+            self.find_empty(services, &mut vec!["services".to_owned()]);
+        }
+    }
+
+    fn find_empty(&mut self, node: &Node, path: &mut Vec<String>) {
+        for entry in node.entries() {
+            path.push(entry.key.clone());
+            let text = entry
+                .value
+                .printed()
+                .filter(|_| entry.value.data != Data::Null);
+            let is_empty = text.is_some_and(|text| {
+                let number = text.trim_end_matches(|c: char| c.is_ascii_alphabetic());
+                text.is_empty() || number.parse() == Ok(0.0)
+            });
+            if is_empty && !(path.len() == 3 && NOT_RESET_IF_EMPTY.contains(&entry.key.as_str())) {
+                self.0.push(path.clone());
             }
+            self.find_empty(&entry.value, path);
+            path.pop();
         }
     }
 

@@ -1,11 +1,15 @@
 //! The merge rules in which Compose differs from `docker stack`.
 
-use std::{collections::BTreeMap, mem::take, path::Path};
+use std::{
+    collections::BTreeMap,
+    mem::take,
+    path::{Path, PathBuf},
+};
 
 use super::{
     field::Field,
     model::{FileObject, Project, Service},
-    service_parts::FileUse,
+    service_parts::{FileUse, Mount},
 };
 
 /// Adjusts both projects, so that merging `over` into `base` gives the same result as in Compose.
@@ -56,7 +60,7 @@ fn inherit<T: Field>(
 
 /// Adjusts both services, so that merging `over` into `base` gives the same result as in Compose.
 pub(super) fn prepare(base: &mut Service, over: &mut Service) {
-    over.networks.inherit_aliases(&base.networks);
+    over.networks.inherit(&mut base.networks);
     inherit_files(&mut base.secrets.0, &mut over.secrets.0, "/run/secrets");
     inherit_files(&mut base.configs.0, &mut over.configs.0, "/");
     remove_replaced(&mut base.devices.0, &over.devices.0, device_target);
@@ -71,10 +75,21 @@ pub(super) fn prepare(base: &mut Service, over: &mut Service) {
     }
     base.environment.forget_unset(&over.environment);
     base.build.0.args.forget_unset(&over.build.0.args);
-    // A dependency without a condition has the default one, not the inherited one.
-    base.depends_on
-        .0
-        .retain(|name, _| !over.depends_on.0.contains_key(name));
+    // The short form of a dependency has the default condition, not the inherited one.
+    let is_short = |name: &String| {
+        over.depends_on
+            .0
+            .get(name)
+            .is_some_and(|own| own.condition.is_empty())
+    };
+    base.depends_on.0.retain(|name, _| !is_short(name));
+    let target = |mount: &Mount| PathBuf::from(&mount.target);
+    base.volumes.0.retain(|old| {
+        over.volumes
+            .0
+            .iter()
+            .all(|new| new.target == old.target || target(new) != target(old))
+    });
 
     if let (Some(base), Some(over)) = (&mut base.healthcheck, &over.healthcheck)
         && over.disable

@@ -304,11 +304,12 @@ fn is_path(source: &str) -> bool {
 pub struct Attachments(pub BTreeMap<String, Option<ServiceNetwork>>);
 
 impl Attachments {
-    /// Adds the aliases of `base` before this is merged over it. Compose keeps them, whereas
-    /// `docker stack` replaces them.
-    pub(super) fn inherit_aliases(&mut self, base: &Self) {
+    /// Prepares the merge of this over `base`. Compose combines their aliases and options, whereas
+    /// `docker stack` takes the later aliases and the earlier options.
+    pub(super) fn inherit(&mut self, base: &mut Self) {
         for (name, own) in &mut self.0 {
-            if let (Some(own), Some(Some(base))) = (own, base.0.get(name)) {
+            if let (Some(own), Some(Some(base))) = (own, base.0.get_mut(name)) {
+                base.driver_opts.append(&mut own.driver_opts);
                 own.aliases.retain(|alias| !base.aliases.contains(alias));
                 own.aliases.splice(0..0, base.aliases.iter().cloned());
             }

@@ -17,6 +17,8 @@ use crate::{input_files, variables::text::split};
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Environment {
     variables: BTreeMap<String, String>,
+    /// The variables of the including project, which take precedence too.
+    inherited: BTreeMap<String, String>,
     /// The name from the command line. It overrides `COMPOSE_PROJECT_NAME` from any source.
     pub(super) project_name: Option<String>,
     /// The project's `.env`, and the files that an entry of `x-environments` puts in its place.
@@ -34,8 +36,21 @@ pub(crate) struct Environment {
 impl Environment {
     /// Reads the given env files, or else the project directory's `.env` if it exists.
     pub(super) fn read(files: &[String], directory: &Path, report: &mut Report) -> Self {
+        Self::default().read_included(files, directory, report)
+    }
+
+    /// Like [`Self::read`], for a project that this one includes. Its values may refer to these variables.
+    pub(super) fn read_included(
+        &self,
+        files: &[String],
+        directory: &Path,
+        report: &mut Report,
+    ) -> Self {
         let own = directory.join(".env");
-        let mut all = Self::default();
+        let mut all = Self {
+            inherited: self.variables.clone(),
+            ..Self::default()
+        };
         if !files.is_empty() {
             for file in files {
                 all.add(file, report);
@@ -113,7 +128,10 @@ impl Environment {
                 report.pwd_variables.extend(derived(super::pwd::NAME));
                 report.home_variables.extend(derived(super::home::NAME));
                 let scope = dotenv::Scope {
-                    overrides: &|name| self.outside(name),
+                    overrides: &|name| {
+                        self.outside(name)
+                            .or_else(|| self.inherited.get(name).cloned())
+                    },
                     defaults: &|name| self.get_marked(name),
                 };
                 let parsed = reported(name, dotenv::parse_with(&text, scope, true), report);

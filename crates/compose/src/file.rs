@@ -454,7 +454,7 @@ impl File<'_> {
         let known = report.variables.sources.clone();
         let mut environment = match self.environment.replacement_of(&directory.join(".env")) {
             Some(_) if files.is_empty() => Environment::default(),
-            _ => Environment::read(&files, &directory, report),
+            _ => self.environment.read_included(&files, &directory, report),
         };
         let found = &mut report.variables;
         found

@@ -14,7 +14,11 @@ use shoal_types::{
 };
 
 use super::{
-    error::ControlError, network::create_network, routes, service::create_service, validate,
+    error::ControlError,
+    network::create_network,
+    routes,
+    service::{before_mode_change, create_service},
+    validate,
 };
 use crate::{
     projects::stacks::{self, LifetimeRequest},
@@ -98,8 +102,12 @@ impl DryRun {
     }
 
     pub fn update_service(&mut self, id: ServiceId, spec: ServiceSpec) -> Result<(), ControlError> {
-        let version = self.state.existing_service(id)?.meta.version;
+        let service = self.state.existing_service(id)?;
+        let version = service.meta.version;
         validate::service(&self.state, Some(id), &spec)?;
+        if let Some(first) = before_mode_change(&self.state, service, &spec, true)? {
+            self.apply(first)?;
+        }
         self.apply(Change::UpdateServiceSpec {
             id,
             version,

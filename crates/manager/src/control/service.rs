@@ -5,8 +5,8 @@ use shoal_raft_store::{Applied, Change, Rejection, State};
 use shoal_transport::clock;
 use shoal_types::{
     ServiceId, Version,
-    object::{RunStep, UpdateState, UpdateStatus},
-    spec::{ServiceSpec, stack_of},
+    object::{RunStep, Service, UpdateState, UpdateStatus},
+    spec::{MountKind, ServiceSpec, stack_of},
 };
 use tokio::time::timeout;
 
@@ -63,6 +63,7 @@ impl Control {
             Some(_) => None,
             None => holds::instead_of_zero(&state, service, &spec, on_hold)?,
         };
+        let first = before_mode_change(&state, service, &spec, self.lease.is_some())?;
         let ended = unmounted::ended_by_update(&state, service, &spec);
         let changes = if let Some(hold) = hold {
             vec![hold]
@@ -70,7 +71,7 @@ impl Control {
             let release = holds::after_update(&state, service, &spec, on_hold)?;
             let spec = Box::new(spec);
             let update = Change::UpdateServiceSpec { id, version, spec };
-            [update].into_iter().chain(release).collect()
+            first.into_iter().chain([update]).chain(release).collect()
         };
         self.keep_databases(&state, ended).await?;
         let sent = self.send(changes).await;
@@ -162,6 +163,43 @@ impl Control {
         }
         Ok(applied)
     }
+}
+
+/// If `spec` has another kind of mode, returns the change that must precede the update. It is
+/// refused until all managers can apply that update. As in Docker, other clients than a project's
+/// deployment cannot change the mode.
+pub(super) fn before_mode_change(
+    state: &State,
+    service: &Service,
+    spec: &ServiceSpec,
+    is_deployment: bool,
+) -> Result<Option<Change>, ControlError> {
+    if !service.spec.mode.is_other_kind(&spec.mode) {
+        return Ok(None);
+    }
+    let stack = stack_of(&spec.labels).filter(|_| is_deployment && spec.extensions.compose);
+    let stack = stack.ok_or(Rejection::ModeChange { id: service.id })?;
+
+    // The names of these volumes contain the slot, so the new tasks would not find them.
+    let prefix = service.anonymous_prefix();
+    let reported = state
+        .nodes()
+        .flat_map(|node| node.description.extensions.volumes.keys());
+    let mut anonymous = reported.chain(state.volumes().map(|own| &own.name));
+    let has_data = |name: &String| {
+        name.starts_with(&prefix)
+            && state
+                .volume(name)
+                .is_none_or(|own| !own.extensions.is_expendable)
+    };
+    let mut mounts = service.spec.task.container.mounts.iter();
+    if anonymous.any(has_data) || mounts.any(|mount| matches!(&mount.kind, MountKind::Volume { name, .. } if name.contains(".Task.Slot"))) {
+        return Err(ControlError::precondition(format!(
+            "{} has data that belongs to its replicas, which another mode would not find: first deploy it with named volumes and --carry-data",
+            spec.name
+        )));
+    }
+    Ok(Some(state.keep_project(stack)))
 }
 
 /// Validates `spec`, and returns the change that creates the service.

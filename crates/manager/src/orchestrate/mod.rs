@@ -64,7 +64,26 @@ fn decide_tasks(view: &ServiceView<'_>) -> ServicePlan {
     if view.service.is_held() {
         return decide_removed(&view.tasks);
     }
-    if let Some(schedule) = &view.service.spec.extensions.schedule {
+    // The tasks of the earlier mode end first, because their successors have other slots, and so
+    // would not wait for them.
+    let spec = &view.service.spec;
+    if view
+        .service
+        .previous
+        .iter()
+        .any(|old| old.spec.mode.is_other_kind(&spec.mode))
+    {
+        let mut earlier = view.tasks.clone();
+        earlier.retain(|task| {
+            task.spec_version != view.service.spec_version
+                && task.desired == Desired::Remove
+                && (task.status.state.is_terminal() || !view.has_stopped(task))
+        });
+        if !earlier.is_empty() {
+            return decide_removed(&earlier);
+        }
+    }
+    if let Some(schedule) = &spec.extensions.schedule {
         return cron::decide(view, schedule);
     }
     let mut plan = ServicePlan::default();

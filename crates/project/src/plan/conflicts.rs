@@ -29,12 +29,13 @@ pub(crate) fn find(desired: &Desired, existing: &Existing, all: &[Service]) -> V
         .collect();
     for spec in desired.services.iter().map(|service| &service.spec) {
         let name = &spec.name;
-        if existing
-            .service(name)
-            .is_some_and(|old| mode(&old.spec) != mode(spec))
+        if existing.replaced.is_unsupported
+            && existing
+                .service(name)
+                .is_some_and(|old| mode(&old.spec) != mode(spec))
         {
             found.push(format!(
-                "service {name}: deploy.mode cannot change; remove the service first"
+                "service {name}: Docker cannot change deploy.mode; remove the service first"
             ));
         }
         let own = ingress_ports(spec);
@@ -152,7 +153,7 @@ mod tests {
             service("other", "Global", 81),
         ]
         .map(|spec| typed::<Service>(json!({"Spec": spec})));
-        let existing = Existing {
+        let mut existing = Existing {
             services: all[..1].to_vec(),
             ..Existing::default()
         };
@@ -163,11 +164,12 @@ mod tests {
             }],
             ..Desired::default()
         };
-        assert_eq!(find(&desired("Replicated", 80), &existing, &all), [""; 0]);
+        assert_eq!(find(&desired("Global", 80), &existing, &all), [""; 0]);
+        existing.replaced.is_unsupported = true;
         assert_eq!(
             find(&desired("Global", 81), &existing, &all),
             [
-                "service a: deploy.mode cannot change; remove the service first",
+                "service a: Docker cannot change deploy.mode; remove the service first",
                 "service a: port 81/tcp is already in use by service other",
             ]
         );

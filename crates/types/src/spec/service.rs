@@ -128,6 +128,11 @@ impl ServiceMode {
     pub fn is_job(self) -> bool {
         matches!(self, Self::ReplicatedJob { .. } | Self::GlobalJob)
     }
+
+    /// Returns whether the modes differ in more than their numbers.
+    pub fn is_other_kind(&self, other: &Self) -> bool {
+        std::mem::discriminant(self) != std::mem::discriminant(other)
+    }
 }
 
 /// The template for a service's tasks. Changing it replaces them.

@@ -212,3 +212,63 @@ fn a_token_stops_its_project_but_cannot_hide_settings_in_a_label() {
         assert_eq!(activity(host), expected, "{errors}");
     }
 }
+
+#[test]
+fn a_deployment_changes_the_mode_of_a_service_and_keeps_its_volume() {
+    let host = &Host::local();
+    load_busybox(host);
+    let deploy = |mode: &str, script: &str, mounts: &str| {
+        let text = format!(
+            "name: shop
+volumes: {{data: }}
+services:
+  app:
+    image: busybox:1
+    command: [sh, -c, 'echo run >>/data/log; {script}']
+    stop_grace_period: 0s
+    volumes: ['data:/data', {mounts}]
+    deploy: {{{mode}}}"
+        );
+        fs::write(host.path("compose.yaml"), text).unwrap();
+        // A global service gets a volume on every node.
+        let flags = "--yes --no-check --accept detach:shop_data";
+        try_shoal(
+            host,
+            &format!("deploy -f {} {flags}", host.path("compose.yaml")),
+        )
+    };
+    let runs = || {
+        shoal(host, "run --rm -v shop_data:/data busybox:1 cat /data/log")
+            .lines()
+            .count()
+    };
+    let (quick, nightly) = (
+        "update_config: {monitor: 200ms}",
+        "labels: {shoal.schedule: '0 4 1 1 *'}",
+    );
+
+    for (mode, script, tasks, total) in [
+        (quick.to_owned(), "sleep 1000", 1, 1),
+        (format!("mode: global, {quick}"), "sleep 1000", 1, 2),
+        (format!("mode: replicated-job, {nightly}"), "true", 0, 2),
+        ("mode: replicated-job".to_owned(), "true", 0, 3),
+        (quick.to_owned(), "sleep 1000", 1, 4),
+    ] {
+        deploy(&mode, script, "").success(&mode);
+        wait_for(
+            &mode,
+            || (host.task_pids("shop_app").len(), runs()),
+            |now| *now == (tasks, total),
+        );
+    }
+
+    // A failed change is undone, and a replica's own data prevents one.
+    let failing = format!("mode: global, restart_policy: {{condition: none}}, {quick}");
+    refused(&deploy(&failing, "exit 3", ""), "shop_app");
+    host.wait_running("shop_app", 1);
+    deploy(quick, "touch /own/row; sleep 1000", "/own").success("deploy");
+    refused(
+        &deploy("mode: global", "sleep 1000", "/own"),
+        "belongs to its replicas",
+    );
+}

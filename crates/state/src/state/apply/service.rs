@@ -3,9 +3,9 @@
 use std::{mem, sync::Arc};
 
 use shoal_types::{
-    ServiceId, Shared, Version,
+    Desired, ServiceId, Shared, Version,
     image::repository_of,
-    object::{Endpoint, Kind, PreviousSpec, RunStep, Service, UpdateStatus, project::Hold},
+    object::{Endpoint, Kind, PreviousSpec, RunStep, Service, Task, UpdateStatus, project::Hold},
     spec::{MountKind, PortConfig, PublishMode, ServiceSpec, TaskRoute, TaskSpec, stack_of},
 };
 
@@ -70,7 +70,8 @@ pub(super) fn update_spec(
 ) -> Result<(), Rejection> {
     let service = tx.existing_service(id)?.clone();
     check_version(Kind::Service, id, service.meta.version, version)?;
-    if mem::discriminant(&service.spec.mode) != mem::discriminant(&spec.mode) {
+    // The previous release has rejected this change, and its log must give the same state again.
+    if service.spec.mode.is_other_kind(&spec.mode) && !tx.stores_projects() {
         return Err(Rejection::ModeChange { id });
     }
     let spec_version = tx.version();
@@ -101,6 +102,16 @@ fn replace_spec(
 ) -> Result<(), Rejection> {
     check_spec(tx, &before, &spec)?;
     let (schedule, now) = (before.spec.extensions.schedule.clone(), tx.now());
+    // No task fits another kind of mode, whose slots differ.
+    if before.spec.mode.is_other_kind(&spec.mode) {
+        for task in tx.tasks_of(before.id).cloned().collect::<Vec<_>>() {
+            let after = Task {
+                desired: Desired::Remove,
+                ..Task::clone(&task)
+            };
+            tx.set(ObjectChange::task(Some(task), Some(Arc::new(after))));
+        }
+    }
     update_task_routes(tx, before.id, &spec);
     update(tx, before, |service| {
         // The new spec runs at once, so that a failed update is noticed.

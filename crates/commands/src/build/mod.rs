@@ -67,6 +67,8 @@ pub(crate) struct Inline {
     pub(crate) secrets: HashMap<String, Vec<u8>>,
     /// The node may remove the image when no deployment needs it.
     pub(crate) is_deployment: bool,
+    /// Precedes each line of the plain progress.
+    pub(crate) prefix: String,
     /// Receives the files that the build reads.
     pub(crate) inputs: Arc<inputs::Inputs>,
 }
@@ -148,13 +150,16 @@ pub(crate) async fn image(
     };
     let progress = if spec.quiet {
         Progress::Quiet
-    } else {
+    } else if spec.prefix.is_empty() {
         Progress::Auto
+    } else {
+        Progress::Plain
     };
     let inline = Inline {
         dockerfile: spec.dockerfile,
         secrets: spec.secrets,
         is_deployment: true,
+        prefix: spec.prefix,
         ..Inline::default()
     };
     let inputs = inline.inputs.clone();
@@ -172,6 +177,7 @@ async fn solve(
     shown: Progress,
     control: Option<Hijacked>,
 ) -> Result<HashMap<String, String>> {
+    let prefix = inline.prefix.clone();
     let (request, mut provider, key) = prepare(session, args, inline, &output)?;
     let is_pipe_closed = Arc::new(AtomicBool::new(false));
     provider.output = Mutex::new(output.receiver(Arc::clone(&is_pipe_closed)));
@@ -192,7 +198,7 @@ async fn solve(
             .await
             .map_err(ClientError::Lost)?;
         let steps = builder.status(&request.reference).await.map_err(failure)?;
-        Ok(progress::show(shown, steps, builder.solve(&request)).await)
+        Ok(progress::show(shown, &prefix, steps, builder.solve(&request)).await)
     };
     let ((), built) = tokio::try_join!(attach, build)?;
     if is_pipe_closed.load(Ordering::Relaxed) {

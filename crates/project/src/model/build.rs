@@ -26,6 +26,8 @@ pub struct BuildSpec {
     pub platform: Vec<String>,
     pub pull: bool,
     pub quiet: bool,
+    /// Precedes each line of the output, if other builds run at the same time.
+    pub prefix: String,
     pub ssh: Vec<String>,
     pub tag: Vec<String>,
     pub target: String,

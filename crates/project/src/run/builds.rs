@@ -1,8 +1,13 @@
 //! Builds a project's images, and pins the services to them.
 
-use std::{path::PathBuf, rc::Rc};
+use std::{collections::BTreeMap, path::PathBuf, rc::Rc};
 
-use super::{build_recipe::Recipe, context::Context};
+use futures_util::{StreamExt as _, TryFutureExt as _, TryStreamExt as _, stream};
+
+use super::{
+    build_recipe::Recipe,
+    context::{Built, Context},
+};
 use crate::{
     error::{Error, Result},
     model::{build::CONNECTIONS, desired::Desired, reference, spec::IMAGE, stack::Stack},
@@ -10,11 +15,16 @@ use crate::{
     translate::{build_inputs::Doubts, builds::Request},
 };
 
+/// A manager runs one build at a time for this much of its memory, which a bundler may need alone.
+const MEMORY_PER_BUILD: u64 = 2 << 30;
+const MAX_BUILDS: usize = 4;
+
 /// Runs the builds. Each service and `pre_start` step that names a built image then refers to its ID.
-/// Returns those references, and adds the inputs of the builds to `doubts`.
+/// Returns those references, and adds the inputs of the builds to `doubts`. `memory` is that of the manager.
 pub(crate) async fn build(
     cx: &Context,
     requests: Vec<Request>,
+    memory: u64,
     stack: &Stack<'_>,
     desired: &mut Desired,
     provenance: &mut Provenance,
@@ -24,31 +34,9 @@ pub(crate) async fn build(
         reference::parse(image).map(shoal_image_name::reference::Reference::with_default_tag)
     };
     let mut built = Vec::new();
-    let count = requests.len();
-    let mut recipes = Vec::new();
-    for (index, request) in requests.into_iter().enumerate() {
-        // The connections of the next build open while this one runs.
-        let builds = (count - index).min(2);
-        cx.open_connections(builds * CONNECTIONS);
-        if builds > 1 {
-            cx.caller.expect_build(cx);
-        }
-
+    let results = run_all(cx, &requests, memory).await?;
+    for (request, (recipe, (id, inputs))) in requests.iter().zip(results) {
         let name = &request.service;
-        let target = request
-            .args
-            .platform
-            .first()
-            .map(|name| format!(" for {name}"));
-        cx.line(format!("Building {name}{}", target.unwrap_or_default()))?;
-        let recipe = Rc::new(Recipe::of(&request, &recipes));
-        recipes.push(recipe.clone());
-        let result = cx.caller.build(cx, request.args.clone()).await;
-        let (id, inputs) = result.map_err(|error| {
-            let after = format!("\nfailed to build the image of {name}; nothing was deployed");
-            let hint = cx.caller.job().filter(|_| matches!(error, Error::Stopped { .. })).map_or("", |_| "\nA private base image needs shoal project login. To use the leader's copy of one, follow with --allow image=REPOSITORY");
-            error.wrap("", after + hint)
-        })?;
         doubts.add(&request.args, &*inputs);
         recipe.inputs.get_or_init(|| inputs);
         let digest = id.parse().map_err(|_| {
@@ -80,4 +68,53 @@ pub(crate) async fn build(
         }
     }
     Ok(built.into_iter().map(|(.., pinned)| pinned).collect())
+}
+
+/// Returns the results in the order of the `requests`. The first failure cancels the other builds.
+async fn run_all(
+    cx: &Context,
+    requests: &[Request],
+    memory: u64,
+) -> Result<Vec<(Rc<Recipe>, Built)>> {
+    let limit = usize::try_from(memory / MEMORY_PER_BUILD)
+        .map_or(MAX_BUILDS, |own| own.clamp(1, MAX_BUILDS));
+    let (mut recipes, mut results) = (Vec::new(), BTreeMap::new());
+    for batch in requests.chunk_by(|_, next| next.is_concurrent) {
+        let (first, width) = (recipes.len(), batch.len().min(limit));
+        // The connections of the next build open while these run.
+        let is_last = first + batch.len() == requests.len();
+        cx.open_connections((width + usize::from(!is_last)) * CONNECTIONS);
+        if !is_last {
+            cx.caller.expect_build(cx);
+        }
+
+        for request in batch {
+            recipes.push(Rc::new(Recipe::of(request, &recipes[..first])));
+        }
+        let builds = (first..).zip(batch).map(|(index, request)| {
+            run_one(cx, request, width > 1).map_ok(move |built| (index, built))
+        });
+        let finished: Vec<_> = stream::iter(builds)
+            .buffer_unordered(width)
+            .try_collect()
+            .await?;
+        results.extend(finished);
+    }
+    Ok(recipes.into_iter().zip(results.into_values()).collect())
+}
+
+async fn run_one(cx: &Context, request: &Request, is_beside_others: bool) -> Result<Built> {
+    let (name, mut args) = (&request.service, request.args.clone());
+    let target = args.platform.first().map(|name| format!(" for {name}"));
+    cx.line(format!("Building {name}{}", target.unwrap_or_default()))?;
+    if is_beside_others {
+        args.prefix = format!("{name} | ");
+    }
+
+    cx.caller.build(cx, args).await.map_err(|error| {
+        let after = format!("\nfailed to build the image of {name}; nothing was deployed");
+        let hint = cx.caller.job().filter(|_| matches!(error, Error::Stopped { .. }));
+        let hint = hint.map_or("", |_| "\nA private base image needs shoal project login. To use the leader's copy of one, follow with --allow image=REPOSITORY");
+        error.wrap("", after + hint)
+    })
 }

@@ -88,6 +88,7 @@ pub(crate) async fn run(
             project: mut survey,
             sees_cluster,
             is_unattended,
+            manager,
             ..
         },
     ) = read?;
@@ -154,6 +155,7 @@ pub(crate) async fn run(
     let built = builds::build(
         cx,
         builds,
+        manager.info.mem_total,
         &deployment.stack,
         &mut deployment.desired,
         &mut provenance,

@@ -1,6 +1,6 @@
 //! Orders a project's builds, so that none starts from the previous version of another.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use shoal_compose::Project;
 use shoal_image_name::dockerfile::{IMAGE_SCHEME, context_name};
@@ -54,13 +54,26 @@ pub(super) fn select(
         }
     }
 
-    let order = waves(graph).0.into_iter().flatten();
-    let order: Vec<_> = order
-        .filter(|name| needed.contains(name))
-        .map(str::to_owned)
-        .collect();
-    requests.retain(|request| order.contains(&request.service));
-    requests.sort_by_cached_key(|request| order.iter().position(|name| *name == request.service));
+    let mut order = BTreeMap::new();
+    for (index, wave) in waves(graph).0.into_iter().enumerate() {
+        let names = wave.into_iter().filter(|name| needed.contains(name));
+        order.extend(names.map(|name| (name.to_owned(), index)));
+    }
+    requests.retain(|request| order.contains_key(&request.service));
+    requests.sort_by_cached_key(|request| (order[&request.service], request.service.clone()));
+
+    // A build whose base is computed may read any image, and two builds must not race for one tag.
+    let (mut last_wave, mut images) = (None, BTreeSet::new());
+    for request in &mut requests {
+        let wave = (!Inputs::of(request).has_computed_base).then(|| order[&request.service]);
+        let image = repository(&request.image);
+        request.is_concurrent = wave.is_some() && wave == last_wave && !images.contains(&image);
+        if !request.is_concurrent {
+            images.clear();
+        }
+        images.insert(image);
+        last_wave = wave;
+    }
     requests
 }
 
@@ -174,5 +187,24 @@ mod tests {
     fn a_file_that_has_the_name_of_an_image_is_no_input() {
         let dockerfile = "# FROM shop-base\nFROM app\nCOPY shop-base myshop-migrate /";
         assert_eq!(order("", "", dockerfile), "app migrate");
+    }
+
+    #[test]
+    fn only_builds_that_cannot_affect_each_other_run_side_by_side() {
+        let file = "services:
+  a: {build: {dockerfile_inline: FROM scratch}}
+  b: {image: same, build: {dockerfile_inline: FROM scratch}}
+  c: {image: same, build: {dockerfile_inline: FROM other}}
+  d: {build: {dockerfile_inline: FROM $$BASE}}
+  e: {build: {dockerfile_inline: FROM same}}
+  f: {build: {dockerfile_inline: FROM same}}";
+        let (_root, mut loaded) = load(&[("compose.yaml", file)]);
+        crate::translate::adapt::services(&mut loaded);
+        let builds = super::select(requests(&mut loaded, OPTIONS), &loaded.project, |_| true);
+
+        let marks = builds
+            .iter()
+            .flat_map(|own| [if own.is_concurrent { "+" } else { " " }, &own.service]);
+        assert_eq!(marks.collect::<String>(), " a+b c d e+f");
     }
 }

@@ -19,6 +19,8 @@ pub struct Request {
 
     /// The file sets `pull` or `no_cache`.
     pub is_always_built: bool,
+    /// The build may run beside the one before it, and beside those that may run beside that.
+    pub is_concurrent: bool,
 }
 
 pub(crate) fn has_builds(loaded: &Loaded) -> bool {
@@ -59,6 +61,7 @@ pub(crate) fn requests(loaded: &mut Loaded, options: ImageOptions) -> Vec<Reques
                     image: service.image,
                     args,
                     is_always_built: build.pull || build.no_cache,
+                    is_concurrent: false,
                 });
             }
             Err(error) => loaded.report.problem(&["services", &name, "build"], error),

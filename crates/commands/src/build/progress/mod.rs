@@ -29,6 +29,7 @@ enum Form {
 /// Shows `messages` until both they and the build have ended, and returns the build's result.
 pub(super) async fn show<T, E>(
     wanted: Progress,
+    prefix: &str,
     mut messages: Messages,
     build: impl Future<Output = Result<T, E>>,
 ) -> Result<T, E> {
@@ -53,7 +54,7 @@ pub(super) async fn show<T, E>(
                 Ok(Some(message)) => {
                     let changes = steps.take(message, began.elapsed());
                     if let Form::Plain(plain) = &mut form {
-                        write_error(plain.text(&steps, &changes));
+                        write_lines(prefix, &plain.text(&steps, &changes));
                     }
                 }
                 // The build ends with the same error.
@@ -75,8 +76,13 @@ pub(super) async fn show<T, E>(
         Form::Quiet if result.is_ok() => return result,
         Form::Plain(_) | Form::Quiet => {}
     }
-    write_error(steps.summary());
+    write_lines(prefix, &steps.summary());
     result
+}
+
+fn write_lines(prefix: &str, text: &str) {
+    let lines = text.split_inclusive('\n').flat_map(|line| [prefix, line]);
+    write_error(lines.collect::<String>());
 }
 
 /// Columns and rows of the terminal.

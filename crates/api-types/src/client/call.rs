@@ -322,7 +322,8 @@ impl Request {
         if self.has_empty_segment {
             return Err(ClientError::EmptyName);
         }
-        let uri = self.uri().parse().expect("the path and query are escaped");
+        // The path and the query are escaped, so only their length can be invalid.
+        let uri = self.uri().parse().map_err(|_| ClientError::LongName)?;
         let Client {
             endpoint,
             mut headers,
@@ -494,6 +495,11 @@ mod tests {
         assert!(matches!(
             get(&["services", ""]).await,
             Err(ClientError::EmptyName)
+        ));
+        let long = "a".repeat(100_000);
+        assert!(matches!(
+            get(&["services", &long]).await,
+            Err(ClientError::LongName)
         ));
     }
 

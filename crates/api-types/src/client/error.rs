@@ -22,6 +22,8 @@ pub enum ClientError {
     },
     #[error("a name or ID cannot be empty")]
     EmptyName,
+    #[error("a name or filter is too long: together they may have about 65,000 bytes")]
+    LongName,
     #[error("Cannot connect to the Shoal daemon at {endpoint}{}", advice(.endpoint, .source))]
     Unreachable {
         endpoint: Endpoint,

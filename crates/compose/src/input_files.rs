@@ -11,8 +11,9 @@ use crate::error::{LoadError, Result, lower_os};
 /// The maximum size of an input file. It prevents reading a whole device or disk image by mistake.
 const LIMIT: u64 = 16 << 20;
 
-/// Avoids reading a huge file by mistake. The daemon enforces the real size limits.
-const READ_LIMIT: u64 = 64 << 20;
+/// Avoids reading a huge file by mistake. The daemon enforces the exact limits, but would refuse a
+/// request for a larger file without naming them.
+const READ_LIMIT: u64 = 2 << 20;
 
 /// Reads the content of a secret or config from a file, or from standard input for `-`.
 pub fn read_content(file: &str) -> Result<Vec<u8>> {
@@ -25,6 +26,11 @@ pub fn read_content(file: &str) -> Result<Vec<u8>> {
     result.map_err(LoadError::file(&format!(
         "error reading content from {file:?}"
     )))?;
+    if data.len() as u64 == READ_LIMIT {
+        return Err(LoadError::message(format!(
+            "{file:?} is too large: a secret must be smaller than 500 KiB, and a config may have 1000 KiB"
+        )));
+    }
     Ok(data)
 }
 

@@ -11,6 +11,7 @@ use shoal_project::{
     model::variables::{DEFAULT_FILE, Uses},
     plan::variables::set::{check_new_name, entered},
 };
+use shoal_types::variable::MAX_VARIABLES;
 use shoal_types::{object::Sensitive, variable::MAX_VALUE};
 
 use super::{ChangeFlags, generate};
@@ -43,7 +44,14 @@ pub(super) struct SetArgs {
 pub(super) fn read(args: &SetArgs) -> Result<Vec<VariableChange>> {
     let mut given = BTreeMap::new();
     if let Some(path) = &args.from_file {
-        for (name, (value, inputs)) in read_env_file(path)? {
+        let variables = read_env_file(path)?;
+        if variables.keys().filter(|name| !is_local(name)).count() > MAX_VARIABLES {
+            return Err(CliError::message(format!(
+                "{path} has {} variables, and a project can store {MAX_VARIABLES}",
+                variables.len()
+            )));
+        }
+        for (name, (value, inputs)) in variables {
             if is_local(&name) {
                 output::note(format!(
                     "Skipping {name}, which is a setting of this machine"

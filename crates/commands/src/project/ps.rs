@@ -7,6 +7,7 @@ use shoal_api_types::{
     convert::options,
     wire::{Node, NodeState, Service, Task, TaskState},
 };
+use shoal_project::model::changes::port_texts;
 use shoal_project::{
     model::{reference, spec::idle_reason},
     run::expiry,
@@ -258,12 +259,12 @@ fn ports(service: &Service, task: &Task) -> String {
         .ports
         .iter()
         .filter(|port| port.publish_mode == "ingress");
-    for port in ingress.chain(&task.status.port_status.ports) {
-        let (published, target) = (port.published_port, port.target_port);
-        for host in port_hosts(&service.spec, port) {
-            texts.push(format!("{host}:{published}->{target}/{}", port.protocol));
-        }
-    }
+    let all = ingress.chain(&task.status.port_status.ports);
+    texts.extend(port_texts(&service.spec, all, |port, published, target| {
+        let hosts = port_hosts(&service.spec, port).into_iter();
+        let texts = hosts.map(|host| format!("{host}:{published}->{target}/{}", port.protocol));
+        texts.collect::<Vec<_>>().join(", ")
+    }));
     texts.join(", ")
 }
 

@@ -129,6 +129,36 @@ pub fn port_scope(spec: &ServiceSpec, port: &PortConfig) -> String {
     }
 }
 
+/// Describes the `ports` of `spec` with `describe`, which gets a port and the numbers that it is
+/// published as and targets. A long range, as TURN servers have, gets one text instead of thousands.
+pub fn port_texts<'a>(
+    spec: &ServiceSpec,
+    ports: impl IntoIterator<Item = &'a PortConfig>,
+    describe: impl Fn(&PortConfig, &str, &str) -> String,
+) -> Vec<String> {
+    const MAX_LISTED: usize = 10;
+
+    let ports: Vec<_> = ports.into_iter().collect();
+    let runs = ports.chunk_by(|a, b| {
+        (a.published_port + 1, a.target_port + 1) == (b.published_port, b.target_port)
+            && a.protocol_and_mode() == b.protocol_and_mode()
+            && port_scope(spec, a) == port_scope(spec, b)
+    });
+    let parts = runs.flat_map(|run| run.chunks(if run.len() > MAX_LISTED { run.len() } else { 1 }));
+    let text = |part: &[&PortConfig]| {
+        let span = |number: fn(&PortConfig) -> u32| match part {
+            [first, .., last] => format!("{}-{}", number(first), number(last)),
+            _ => number(part[0]).to_string(),
+        };
+        describe(
+            part[0],
+            &span(|port| port.published_port),
+            &span(|port| port.target_port),
+        )
+    };
+    parts.map(text).collect()
+}
+
 fn rehearsal_change(old: &ServiceSpec, new: &ServiceSpec) -> Vec<String> {
     let change = match [old, new].map(|spec| spec.labels.get(internals::REHEARSE_LABEL)) {
         [old, new] if old == new => return Vec::new(),
@@ -140,20 +170,30 @@ fn rehearsal_change(old: &ServiceSpec, new: &ServiceSpec) -> Vec<String> {
 }
 
 fn opened_ports(old: &ServiceSpec, new: &ServiceSpec) -> Vec<String> {
-    let line = |spec: &ServiceSpec, port: &PortConfig| {
+    let line = |spec: &ServiceSpec, port: &PortConfig, published: &str, target: &str| {
         let (protocol, scope) = (port.protocol_and_mode().0, port_scope(spec, port));
         match port.published_port {
-            0 => format!(
-                "opens a free port for {}/{protocol} {scope}",
-                port.target_port
-            ),
-            number => format!("opens port {number}/{protocol} {scope}"),
+            0 => format!("opens a free port for {target}/{protocol} {scope}"),
+            _ => format!("opens port {published}/{protocol} {scope}"),
         }
     };
+    let single = |spec: &ServiceSpec, port: &PortConfig| {
+        line(
+            spec,
+            port,
+            &port.published_port.to_string(),
+            &port.target_port.to_string(),
+        )
+    };
 
-    let open: BTreeSet<_> = old.ports().iter().map(|port| line(old, port)).collect();
-    let lines = new.ports().iter().map(|port| line(new, port));
-    lines.filter(|line| !open.contains(line)).collect()
+    let open: BTreeSet<_> = old.ports().iter().map(|port| single(old, port)).collect();
+    let added = new
+        .ports()
+        .iter()
+        .filter(|port| !open.contains(&single(new, port)));
+    port_texts(new, added, |port, published, target| {
+        line(new, port, published, target)
+    })
 }
 
 /// Describes the secrets, configs and project files that keep their name, but get other content.
@@ -338,5 +378,21 @@ mod tests {
             ),
             ["route: - a.test:80", "route: + a.test:81,strip"]
         );
+    }
+
+    #[test]
+    fn a_long_range_of_ports_is_one_line() {
+        let opened = |last: u32| {
+            let ports = (100..=last).map(|number| PortConfig {
+                published_port: number,
+                target_port: number,
+                ..PortConfig::default()
+            });
+            let mut new = ServiceSpec::default();
+            new.endpoint_spec.get_or_insert_default().ports = ports.collect();
+            opened_ports(&ServiceSpec::default(), &new)
+        };
+        assert_eq!(opened(9000), ["opens port 100-9000/tcp on every node"]);
+        assert_eq!(opened(102).len(), 3);
     }
 }

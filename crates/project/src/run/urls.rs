@@ -18,7 +18,11 @@ use tokio::time::{Instant, sleep};
 use super::certificate_wait::{Action, CertificateWait};
 use crate::{
     error::{Error, Result, lower_os},
-    model::{changes::port_scope, event::Channel, stack::Stack},
+    model::{
+        changes::{port_scope, port_texts},
+        event::Channel,
+        stack::Stack,
+    },
     run::{
         context::Context,
         probe::{self, Answer, Request},
@@ -136,18 +140,16 @@ async fn report(cx: &Context, stack: &Stack<'_>, addresses: Addresses, options: 
     let mut private = BTreeSet::new();
     for service in services {
         private.extend(private_urls(&service.spec.labels));
-        for port in service
-            .endpoint
-            .ports
-            .iter()
-            .filter(|port| port.published_port != 0)
-        {
-            let (protocol, scope) = (port.protocol_and_mode().0, port_scope(&service.spec, port));
-            cx.line(format!(
-                "{}  port {}/{protocol} {scope}",
-                service.spec.name, port.published_port
-            ))?;
-        }
+        let (spec, ports) = (&service.spec, service.endpoint.ports.iter());
+        let lines = port_texts(
+            spec,
+            ports.filter(|port| port.published_port != 0),
+            |port, published, _| {
+                let (protocol, scope) = (port.protocol_and_mode().0, port_scope(spec, port));
+                format!("{}  port {published}/{protocol} {scope}", spec.name)
+            },
+        );
+        lines.iter().try_for_each(|line| cx.line(line))?;
     }
 
     let filters = Filters::default().with("stack", stack.0);

@@ -48,7 +48,7 @@ default_dependencies() {
 
 ci_dependencies() {
     # Ubuntu needs the keyring to bootstrap the Debian images.
-    install_packages tmux strace node=nodejs rpmbuild=rpm mmdebstrap btrfs=btrfs-progs mkfs.ext4=e2fsprogs \
+    install_packages tmux strace rsync node=nodejs rpmbuild=rpm mmdebstrap btrfs=btrfs-progs mkfs.ext4=e2fsprogs \
         /usr/bin/python3=python3 /usr/share/keyrings/debian-archive-keyring.gpg=debian-archive-keyring
     command -v docker-registry >/dev/null || extract docker-registry /usr/local/bin/docker-registry docker-registry
     for program in pebble pebble-challtestsrv; do

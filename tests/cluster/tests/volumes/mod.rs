@@ -2,6 +2,7 @@
 
 mod archives;
 mod archives_slow;
+mod attributes;
 mod copies;
 pub(crate) mod databases;
 mod databases_slow;

@@ -15,8 +15,9 @@ use shoal_project::model::{desired::Desired, stack::Stack};
 const FILES: &str = include_str!("../testdata/every_key.yml");
 
 /// Keys that never change the result: all versions are read alike, cluster volumes have no options, and `per_replica`
-/// can only be false.
-const SAYS_NOTHING: [&str; 3] = [
+/// can only be false. `host_ip` takes effect after the conversion that this test runs.
+const SAYS_NOTHING: [&str; 4] = [
+    "services.*.ports.host_ip",
     "version",
     "services.*.pre_start.per_replica",
     "services.*.volumes.cluster",

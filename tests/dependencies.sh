@@ -37,7 +37,7 @@ unpack() {
 
 # The default tier needs only the distribution's packages.
 default_dependencies() {
-    install_packages "${COMPILER[@]}" nft=nftables ip=iproute2 nsenter=util-linux mount curl git openssl bzip2 restic zstd \
+    install_packages "${COMPILER[@]}" nft=nftables ip=iproute2 nsenter=util-linux mount curl git git-lfs openssl bzip2 restic zstd \
         xz=xz-utils newuidmap=uidmap sysctl=procps ssh-keygen=openssh-client /usr/share/zoneinfo/UTC=tzdata
     # Ubuntu 22.04 has no such package.
     install_packages pasta=passt || echo "passt cannot be installed, so the rootless tests are skipped"

@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     format::{self, FeatureLevel},
+    git::GitSource,
     spec::{CAPABILITIES, LogDriver, check_stack_name},
 };
 
@@ -66,6 +67,8 @@ pub enum Allow {
     Fork(String),
     /// Reach the clouds' [metadata services](crate::metadata).
     Metadata,
+    /// Fetch submodules and Git LFS files from `HOST[:PORT][/PATH]`, or from below that path.
+    Git(String),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -102,6 +105,7 @@ impl Allow {
             (Self::Device(all), Self::Device(name)) if all.ends_with("/gpu=all") => {
                 name.starts_with(all.trim_end_matches("all"))
             }
+            (Self::Git(prefix), Self::Git(repository)) => Path::new(repository).starts_with(prefix),
             _ => self == needed,
         }
     }
@@ -158,6 +162,15 @@ impl Allow {
         (value.starts_with('/') && is_plain).then_some(Self::Bind { path, read_only })
     }
 
+    /// Returns `None` for a path that a server could resolve to a place outside of it.
+    pub fn git(place: &str) -> Option<Self> {
+        let place = place.trim_end_matches('/').trim_end_matches(".git");
+        let (server, path) = place.split_once('/').unwrap_or((place, "."));
+        let source: GitSource = format!("https://{server}/{path}").parse().ok()?;
+        let is_plain = !source.url.contains('%') && !place.contains("..") && !place.contains('#');
+        is_plain.then(|| Self::Git(place.replacen(server, &server.to_lowercase(), 1)))
+    }
+
     fn ports(value: &str) -> Option<Self> {
         if value == "auto" {
             return Some(Self::Ports { first: 0, last: 0 });
@@ -173,7 +186,7 @@ impl FromStr for Allow {
 
     fn from_str(text: &str) -> Result<Self, ParseAllowError> {
         const ANY: &str = "exec, discover, metadata, subnet, security-opt, oom-score-adj, or KEY=VALUE with the key bind, volume, \
-                           volume-driver, network, alias, secret, config, image, host, forward-auth, fork, cap, device, sysctl, port or log-driver";
+                           volume-driver, network, alias, secret, config, image, host, forward-auth, fork, git, cap, device, sysctl, port or log-driver";
         let error = |expected| ParseAllowError {
             text: text.chars().take(100).collect(),
             expected,
@@ -208,6 +221,9 @@ impl FromStr for Allow {
             "forward-auth" => Ok(Self::ForwardAuth(name)),
             "fork" if check_stack_name(value).is_ok() => Ok(Self::Fork(name)),
             "fork" => Err(error("the name of a stack")),
+            "git" => Self::git(value).ok_or_else(|| {
+                error("a server and optionally a path, such as git.example.com/team")
+            }),
             "host" if value == "*" || value.starts_with("*.") => {
                 Ok(Self::Host(name.to_lowercase()))
             }
@@ -255,6 +271,7 @@ impl fmt::Display for Allow {
             Self::Image(name) => write!(f, "image={name}"),
             Self::ForwardAuth(name) => write!(f, "forward-auth={name}"),
             Self::Fork(name) => write!(f, "fork={name}"),
+            Self::Git(place) => write!(f, "git={place}"),
             Self::Host(name) => write!(f, "host={name}"),
             Self::Capability(name) => write!(f, "cap={name}"),
             Self::Device(name) => write!(f, "device={name}"),
@@ -278,7 +295,7 @@ impl TryFrom<String> for Allow {
 impl From<Allow> for String {
     fn from(allow: Allow) -> Self {
         // An older manager could not read a token that has this exception.
-        if allow == Allow::Metadata {
+        if matches!(allow, Allow::Metadata | Allow::Git(_)) {
             format::require_level(FeatureLevel::GUARDS);
         }
         allow.to_string()
@@ -309,7 +326,7 @@ mod tests {
     fn every_exception_is_stored_as_its_text() {
         let all = "exec discover metadata subnet security-opt oom-score-adj bind=/srv bind=/srv:ro volume=v volume-driver=local \
                    network=edge alias=db secret=s config=c image=registry:5000/a host=*.example.com cap=NET_ADMIN \
-                   sysctl=net.core.somaxconn port=80 port=80-90 port=auto log-driver=gelf";
+                   sysctl=net.core.somaxconn port=80 port=80-90 port=auto log-driver=gelf git=a.test git=a.test:22/team";
         for text in all.split(' ') {
             let json = serde_json::to_string(&allow(text)).unwrap();
             assert_eq!(json, format!("{text:?}"));
@@ -321,7 +338,7 @@ mod tests {
     #[test]
     fn invalid_exceptions_are_rejected() {
         let all = "all exec=1 bind bind= bind=srv bind=/a/../b bind=/{{.Node.ID}} image=a:1 host=a.example cap=FLY port=0 \
-                   port=9-8 port=70000 log-driver=splunk volume=a\nb";
+                   git=https://a.test git=git@a.test:team git=a.test/x/../y port=9-8 port=70000 log-driver=splunk volume=a\nb";
         for text in all.split(' ') {
             assert!(text.parse::<Allow>().is_err(), "{text}");
         }
@@ -349,6 +366,19 @@ mod tests {
                 is_covered,
                 "{given} {needed}"
             );
+        }
+    }
+
+    #[test]
+    fn a_git_exception_covers_whole_names_below_its_path() {
+        let team = allow("git=A.test/team/");
+        assert!(team.covers(&allow("git=a.test/team/theme.git")));
+        for other in [
+            "a.test/teammate/x",
+            "a.test:22/team/x",
+            "a.test.b.test/team",
+        ] {
+            assert!(!team.covers(&allow(&format!("git={other}"))), "{other}");
         }
     }
 }

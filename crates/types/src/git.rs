@@ -81,6 +81,24 @@ impl GitSource {
         }
     }
 
+    /// Returns the repository that a submodule's `url` names. `./` and `../` start at this one.
+    pub fn join(&self, url: &str) -> Result<Self, InvalidSource> {
+        if !url.starts_with("./") && !url.starts_with("../") {
+            return url.parse();
+        }
+        let path = self.parts().1;
+        let mut names: Vec<_> = path.trim_end_matches('/').split('/').collect();
+        for name in url.split('/').filter(|name| !matches!(*name, "" | ".")) {
+            if name == ".." {
+                names.pop().ok_or(InvalidSource::Url)?;
+            } else {
+                names.push(name);
+            }
+        }
+        let server = self.url.strip_suffix(path).unwrap_or_default();
+        format!("{server}{}", names.join("/")).parse()
+    }
+
     /// Returns the server as `HOST` or `HOST:PORT`.
     pub fn server(&self) -> &str {
         self.parts().0.rsplit('@').next().unwrap_or_default()
@@ -435,5 +453,37 @@ mod tests {
                 .message
                 .ends_with("(main)")
         );
+    }
+
+    #[test]
+    fn a_submodule_is_found_as_git_finds_it() {
+        for (base, url, expected) in [
+            (
+                "git@a.test:team/shop.git",
+                "../theme.git",
+                Some("git@a.test:team/theme.git"),
+            ),
+            (
+                "https://a.test/team/shop/#main:x",
+                "../../b/c",
+                Some("https://a.test/b/c"),
+            ),
+            (
+                "ssh://a.test/shop",
+                "./theme",
+                Some("ssh://a.test/shop/theme"),
+            ),
+            (
+                "ssh://a.test/shop",
+                "https://b.test/c",
+                Some("https://b.test/c"),
+            ),
+            ("https://a.test/shop", "../../b.test/c", None),
+            ("https://a.test/shop", "/srv/git/theme", None),
+            ("https://a.test/shop", "ext::sh -c id", None),
+        ] {
+            let joined = base.parse::<GitSource>().unwrap().join(url);
+            assert_eq!(joined.ok().map(|own| own.url).as_deref(), expected, "{url}");
+        }
     }
 }

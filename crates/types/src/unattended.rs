@@ -42,8 +42,12 @@ pub struct Job {
     pub attributes: BTreeMap<PathBuf, Attributes>,
     /// The paths among those whose content is stored too.
     pub stored: Vec<PathBuf>,
-    /// The commit's submodules, by absolute path.
+    /// The submodules that are still empty, by absolute path.
     pub submodules: Vec<PathBuf>,
+    /// The commit stores files with Git LFS.
+    pub has_lfs: bool,
+    /// The paths of [`Report::wanted`] in earlier runs, each with the reason if it was not fetched.
+    pub wanted: BTreeMap<PathBuf, String>,
     /// Its files that have a Git filter other than LFS. No filter runs in the checkout.
     pub filtered: Vec<PathBuf>,
     /// The project's registry logins, for its builds.
@@ -138,6 +142,10 @@ pub struct Report {
     pub missing_variables: BTreeMap<String, bool>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub missing_env_files: Vec<String>,
+    /// The submodules and LFS files that the project may use. The run has done nothing else, and is
+    /// repeated with them.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub wanted: Vec<PathBuf>,
     /// The project needs something that no exception permits.
     pub needs_admin: bool,
     /// The images were not tried, and can be after a deployment from files.

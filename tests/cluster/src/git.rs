@@ -27,7 +27,7 @@ lenient=-oPerSourcePenalties=no
 "$0/usr/sbin/sshd" -t -f /dev/null -h host_key $lenient || lenient=
 exec "$0/usr/sbin/sshd" -D -e -f /dev/null -p "$1" -h "$PWD/host_key" $lenient -o PidFile=none \
     -o AuthorizedKeysFile=authorized_keys -o StrictModes=no -o AuthenticationMethods=publickey \
-    -o KexAlgorithms=curve25519-sha256 -o MaxStartups=100
+    -o KexAlgorithms=curve25519-sha256 -o MaxStartups=100 -o "SetEnv=PATH=$PWD/bin:/usr/bin:/bin"
 "#;
 
 static NEXT_PORT: AtomicU16 = AtomicU16::new(2201);
@@ -97,6 +97,7 @@ impl GitServer {
         let mut git = Command::new("git");
         git.current_dir(self.work())
             .env("GIT_CONFIG_GLOBAL", "/dev/null")
+            .env("GIT_CONFIG_NOSYSTEM", "1")
             .args(["-c", "user.name=Test", "-c", "user.email=test@example.com"]);
         run(git.args(args))
             .success(&format!("git {args:?}"))
@@ -121,6 +122,7 @@ impl GitServer {
             .env("SHOAL_HOST", host.socket())
             .env("DOCKER_CONFIG", host.path("docker-config"))
             .env("GIT_CONFIG_GLOBAL", "/dev/null")
+            .env("GIT_CONFIG_NOSYSTEM", "1")
             .env("REPOSITORY", &self.url);
         run(&mut shell)
     }

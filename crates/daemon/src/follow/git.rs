@@ -38,6 +38,8 @@ pub(super) struct Git<'a> {
     home: Scratch,
     /// Replaces the check of the host key with its recording.
     learns_host_key: bool,
+    /// The server's answers may bring their own `Authorization` header, so the login is no header.
+    is_for_lfs: bool,
 }
 
 /// The result of a program.
@@ -54,11 +56,28 @@ impl<'a> Git<'a> {
             require("ssh", "OpenSSH's client")?;
         }
 
-        let home = store(parent, revision).map_err(failed("store the credentials"))?;
+        let home = store(parent, revision.credentials).map_err(failed("store the credentials"))?;
         Ok(Self {
             revision,
             home,
             learns_host_key: false,
+            is_for_lfs: false,
+        })
+    }
+
+    /// Prepares commands that start `git-lfs`.
+    pub(super) fn for_lfs(parent: &Path, revision: Revision<'a>) -> Result<Self> {
+        require("git-lfs", "git-lfs")?;
+        let git = Self::new(parent, revision)?;
+        if let Some(login) = &revision.credentials.login {
+            let text = format!("username={}\npassword={}", login.user, login.password.0);
+            git.home
+                .write("login", &text)
+                .map_err(failed("store the credentials"))?;
+        }
+        Ok(Self {
+            is_for_lfs: true,
+            ..git
         })
     }
 
@@ -93,7 +112,14 @@ impl<'a> Git<'a> {
 
         let url = &self.revision.source.url;
         let login = encoded_login(self.revision.credentials);
-        let settings = login.map(|login| shoal_build::git_login(url, &format!("Basic {login}")));
+        let settings = login.map(|login| {
+            if !self.is_for_lfs {
+                return shoal_build::git_login(url, &format!("Basic {login}"));
+            }
+            let server = url.strip_suffix(self.revision.source.parts().1);
+            let key = format!("credential.{}.helper", server.unwrap_or(url));
+            vec![(key, format!("!cat {HOME}/login #"))]
+        });
         shoal_build::isolate_git(&mut command, url, &settings.unwrap_or_default());
         command.env(
             "GIT_SSH_COMMAND",
@@ -138,13 +164,7 @@ impl<'a> Git<'a> {
     }
 }
 
-fn store(
-    parent: &Path,
-    Revision {
-        source,
-        credentials,
-    }: Revision<'_>,
-) -> io::Result<Scratch> {
+fn store(parent: &Path, credentials: &GitCredentials) -> io::Result<Scratch> {
     let home = Scratch::new(parent)?;
     fs::create_dir(home.join("work"))?;
     if let Some(key) = &credentials.key {
@@ -155,10 +175,9 @@ fn store(
     }
 
     // The daemon's own CA certificates may be in a directory that Git cannot search.
-    if source.transport() == Transport::Https
-        && let Some(path) = ["GIT_SSL_CAINFO", "SSL_CERT_FILE"]
-            .into_iter()
-            .find_map(env::var_os)
+    if let Some(path) = ["GIT_SSL_CAINFO", "SSL_CERT_FILE"]
+        .into_iter()
+        .find_map(env::var_os)
         && let Ok(roots) = fs::read_to_string(path)
     {
         home.write("roots", &roots)?;

@@ -12,7 +12,7 @@ mod stored;
 use std::{
     collections::HashMap,
     io,
-    path::PathBuf,
+    path::{Path, PathBuf},
     sync::{Arc, OnceLock, Weak},
 };
 
@@ -26,10 +26,18 @@ use shoal_types::{
     unattended::{CHECKOUT, GATE, Job, Outcome, Report},
 };
 
-use self::{checkout::Checkout, git::Git, poll::Poller, scratch::Scratch};
+use self::{
+    checkout::{Access, Checkout},
+    git::Git,
+    poll::Poller,
+    scratch::Scratch,
+};
 use crate::directories::{Directories, layout::FOLLOW};
 
 const NEEDS: &str = "Its daemon must be able to create namespaces, and to use the IDs up to 65534";
+
+/// Each run can ask for the next level of submodules, and one more for their LFS files.
+const MAX_ROUNDS: usize = 7;
 
 type Result<T> = std::result::Result<T, GitError>;
 
@@ -79,52 +87,84 @@ impl Runner {
         let Some(api) = self.api.get() else {
             return Err(GitErrorKind::Local.error("the manager is still starting"));
         };
+        let api = api.clone().for_follower(&job.stack, grant.clone());
         let work = self.workspace().await?;
         let root = work.join(checkout::ROOT);
 
-        if let Some(git) = git {
-            let revision = Revision {
-                source: &git.source,
-                credentials: &git.credentials,
-            };
-            let named =
-                Some(job.expected.as_str()).filter(|hash| job.plan_only && !hash.is_empty());
-            let mut checkout =
-                Checkout::fetch(Git::new(&self.volatile, revision)?, &work, named).await?;
-            let commit = report.commit.insert(checkout.commit().await?);
-            if !job.expected.is_empty() && job.expected != commit.hash {
-                report.outcome = Outcome::Superseded;
-                return Ok(());
-            }
-
-            report.inputs = Some(checkout.select(&git.selection).await?);
-            if report.inputs == job.unless {
-                report.outcome = Outcome::Skipped;
-                return Ok(());
-            }
-            if let Some(earlier) = job
-                .rollout
-                .as_ref()
-                .filter(|own| own.commit != job.expected)
-                && checkout.inputs_of(&earlier.commit).await != report.inputs
-            {
-                job.rollout = None;
-            }
-
-            job.reference = match git.source.familiar().reference {
-                pattern if pattern.contains('*') => {
-                    checkout.reference.replacen("refs/tags/", "", 1)
-                }
-                name => name,
-            };
-            let (ids, files) = (checkout.unpack(&mut job).await?, root.join(&CHECKOUT[1..]));
-            shoal_engine::on_disk(|| stored::add(&files, &git.stored, &ids, &mut job))?;
+        let Some(git) = git else {
+            return self.start(&root, &mut job, &api, None, report).await;
+        };
+        let revision = Revision {
+            source: &git.source,
+            credentials: &git.credentials,
+        };
+        let named = Some(job.expected.as_str()).filter(|hash| job.plan_only && !hash.is_empty());
+        let mut checkout =
+            Checkout::fetch(Git::new(&self.volatile, revision)?, &work, named).await?;
+        let commit = report.commit.insert(checkout.commit().await?);
+        if !job.expected.is_empty() && job.expected != commit.hash {
+            report.outcome = Outcome::Superseded;
+            return Ok(());
         }
 
+        report.inputs = Some(checkout.select(&git.selection).await?);
+        if report.inputs == job.unless {
+            report.outcome = Outcome::Skipped;
+            return Ok(());
+        }
+        if let Some(earlier) = job
+            .rollout
+            .as_ref()
+            .filter(|own| own.commit != job.expected)
+            && checkout.inputs_of(&earlier.commit).await != report.inputs
+        {
+            job.rollout = None;
+        }
+
+        job.reference = match git.source.familiar().reference {
+            pattern if pattern.contains('*') => checkout.reference.replacen("refs/tags/", "", 1),
+            name => name,
+        };
+
+        let access = Access {
+            followed: revision,
+            grant: &grant,
+            volatile: &self.volatile,
+        };
+        let files = root.join(&CHECKOUT[1..]);
+        for _ in 0..MAX_ROUNDS {
+            let mut round = job.clone();
+            let ids = checkout.unpack(&mut round, access).await?;
+            shoal_engine::on_disk(|| stored::add(&files, &git.stored, &ids, &mut round))?;
+            self.start(&root, &mut round, &api, Some(git), report)
+                .await?;
+            if report.wanted.is_empty() {
+                return Ok(());
+            }
+
+            let wanted = std::mem::take(&mut report.wanted).into_iter();
+            job.wanted.extend(wanted.map(|path| (path, String::new())));
+            // The stored files may have given Git's directories to another user.
+            shoal_engine::on_disk(|| checkout::clear(&work))
+                .map_err(failed("store the checkout"))?;
+        }
+        Err(GitErrorKind::Unsupported.error(
+            "the submodules are nested more than five levels deep: commit the inner ones as files",
+        ))
+    }
+
+    /// Runs the confined process once, and replaces `report` with its result.
+    async fn start(
+        &self,
+        root: &Path,
+        job: &mut Job,
+        api: &Api,
+        git: Option<&FollowedGit>,
+        report: &mut Report,
+    ) -> Result<()> {
         job.commit.clone_from(&report.commit);
-        let api = api.clone().for_follower(&job.stack, grant);
         let directory = git.map_or("", |git| &git.source.directory);
-        let gate = shoal_engine::on_disk(|| child::listen(&root, GATE))
+        let gate = shoal_engine::on_disk(|| child::listen(root, GATE))
             .map_err(failed("start the deployment"))?;
         let replaced = async {
             match git.filter(|_| !job.plan_only) {
@@ -139,7 +179,7 @@ impl Runner {
             tails.insert(job.stack.clone(), Arc::downgrade(&tail));
         }
         let result = tokio::select! {
-            result = child::run(&root, directory, &job, api, &tail) => result,
+            result = child::run(root, directory, job, api.clone(), &tail) => result,
             newer = Box::pin(replaced) => {
                 *report = newer?;
                 return Ok(());
@@ -147,7 +187,7 @@ impl Runner {
         };
 
         *report = Report {
-            commit: job.commit,
+            commit: job.commit.take(),
             inputs: report.inputs.take(),
             ..result.map_err(failed("start the deployment"))?
         };

@@ -12,6 +12,8 @@ pub(crate) struct Files {
     pub record: SourceRecord,
     /// What is wrong with each of [`SourceRecord::encrypted`].
     pub defects: BTreeMap<String, Defect>,
+    /// Why the cluster has not fetched some of those.
+    pub unfetched: BTreeMap<String, String>,
     /// The file of each secret and config, by its name in the cluster.
     pub data: BTreeMap<String, String>,
     /// The names of those whose file exists, but has at most a line break or spaces.

@@ -24,7 +24,7 @@ use crate::{
         completed, context::Context, expiry, git, hazards, pin, prepare, rehearsal,
         submit::Submitter, survey::FullSurvey,
     },
-    translate::{self, builds, variables},
+    translate::{self, builds, unfetched::Checkout, variables},
 };
 
 /// The project and the state of its cluster. The errors of the cluster are reported later, so that
@@ -100,9 +100,11 @@ pub fn plan<'a>(
                 options.images.no_cache = false;
             }
 
-            let start = Start::read(cx, sources, name, options.lifetime)
-                .boxed_local()
-                .await?;
+            let start = Start::read(cx, sources, name, options.lifetime).boxed_local();
+            let start = start.await.map_err(|error| {
+                let here = std::env::current_dir().unwrap_or_default();
+                error.wrap("", Checkout::read(&here, cx.caller.job()).hint())
+            })?;
             let cx = &cx.for_stack(&start.loaded.name);
             let prepared = from_files(cx, sources, &options, start)
                 .boxed_local()
@@ -157,7 +159,7 @@ async fn from_files(
         expiry,
         ..Source::default()
     };
-    let mut checkout = translate::unfetched::Checkout::read(&loaded.directory, cx.caller.job());
+    let mut checkout = Checkout::read(&loaded.directory, cx.caller.job());
     source.files = survey.as_ref().ok().map(|survey| {
         translate::origin::read(
             &mut loaded,
@@ -186,6 +188,14 @@ async fn from_files(
         files
             .defects
             .extend(of_builds.map(|(path, own)| (relative(path, &source.directory), *own)));
+        let reasons = files.defects.keys().filter_map(|name| {
+            let path = path_clean::clean(source.directory.join(name));
+            Some((
+                name.clone(),
+                prepared.doubts.checkout.reason(&path)?.clone(),
+            ))
+        });
+        files.unfetched = reasons.collect();
         files.record.encrypted = files.defects.keys().cloned().collect();
         files.lasting = crate::plan::lasting::find(&prepared, files, &source.directory);
         let ids = files.lasting.iter().map(|hazard| hazard.id.clone());

@@ -235,19 +235,21 @@ impl Files {
                 continue;
             }
 
-            hazards.push(defect.hazard(path, self.record.is_checkout));
+            hazards.push(defect.hazard(path, self));
         }
         hazards
     }
 }
 
 impl Defect {
-    /// `is_checkout` means that the files come from the cluster's own checkout.
-    fn hazard(self, path: &str, is_checkout: bool) -> Hazard {
+    fn hazard(self, path: &str, files: &Files) -> Hazard {
         let store = format!(
             "In a checkout that has the plain file, run: shoal project follow --store {path}"
         );
-        let commit = "The cluster does not fetch it: commit the content itself, or deploy from CI";
+        let commit = files.unfetched.get(path).map_or(
+            "Commit the content itself, or deploy from CI",
+            String::as_str,
+        );
         let (kind, problem, local_fix, cluster_fix) = match self {
             Self::Encrypted(tool) => (
                 Kind::Secret,
@@ -274,7 +276,11 @@ impl Defect {
                 commit,
             ),
         };
-        let fix = if is_checkout { cluster_fix } else { local_fix };
+        let fix = if files.record.is_checkout {
+            cluster_fix
+        } else {
+            local_fix
+        };
         Hazard::new(kind, path, "", &format!("{path} {problem}. {fix}"))
     }
 }

@@ -34,7 +34,8 @@ pub(crate) async fn build(
         reference::parse(image).map(shoal_image_name::reference::Reference::with_default_tag)
     };
     let mut built = Vec::new();
-    let results = run_all(cx, &requests, memory).await?;
+    let results = run_all(cx, &requests, memory).await;
+    let results = results.map_err(|error| error.wrap("", doubts.checkout.hint()))?;
     for (request, (recipe, (id, inputs))) in requests.iter().zip(results) {
         let name = &request.service;
         doubts.add(&request.args, &*inputs);

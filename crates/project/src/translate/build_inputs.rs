@@ -27,7 +27,7 @@ pub(crate) struct Doubts {
     /// The project's env files that have secrets.
     env_files: Vec<PathBuf>,
     is_checkout: bool,
-    checkout: Checkout,
+    pub checkout: Checkout,
 }
 
 impl Doubts {

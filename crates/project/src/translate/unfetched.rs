@@ -10,7 +10,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use shoal_types::unattended::Job;
+use shoal_types::unattended::{CHECKOUT, Job};
 
 use super::ignored::{FILTERED, git, git_root};
 use crate::{model::files::Defect, platform};
@@ -27,13 +27,15 @@ pub(crate) struct Checkout {
     has_lfs: BTreeMap<PathBuf, bool>,
     /// Git stores some file with LFS, perhaps by the attributes of an inner directory.
     lists_lfs: bool,
+    /// Why the cluster has not fetched a path.
+    reasons: BTreeMap<PathBuf, String>,
 }
 
 impl Checkout {
     /// Reads the checkout around `directory`. The cluster's has no repository, so `job` describes it.
     pub(crate) fn read(directory: &Path, job: Option<&Job>) -> Self {
         let (submodules, filtered, lists_lfs) = match (job, git_root(directory)) {
-            (Some(job), _) => (job.submodules.clone(), job.filtered.clone(), true),
+            (Some(job), _) => (job.submodules.clone(), job.filtered.clone(), job.has_lfs),
             (None, Some(root)) if !git(root, &["ls-files", "--", "*.gitattributes"]).is_empty() => {
                 let large = git(root, &["ls-files", "--", ":(attr:filter=lfs)"]);
                 (submodules(root), unfiltered(root), !large.is_empty())
@@ -41,12 +43,7 @@ impl Checkout {
             (None, Some(root)) => (submodules(root), Vec::new(), false),
             (None, None) => Default::default(),
         };
-        let is_empty =
-            |path: &PathBuf| !fs::read_dir(path).is_ok_and(|mut own| own.next().is_some());
-        let submodules = submodules
-            .into_iter()
-            .filter(is_empty)
-            .map(|path| (path, Defect::Submodule));
+        let submodules = submodules.into_iter().map(|path| (path, Defect::Submodule));
         // A stored file has taken the place of what the commit has.
         let is_kept = |path: &PathBuf| job.is_none_or(|job| !job.stored.contains(path));
         let filtered = filtered
@@ -57,6 +54,7 @@ impl Checkout {
             known: submodules.chain(filtered).collect(),
             has_lfs: BTreeMap::new(),
             lists_lfs,
+            reasons: job.map(|job| job.wanted.clone()).unwrap_or_default(),
         }
     }
 
@@ -65,16 +63,27 @@ impl Checkout {
         !self.known.is_empty() || self.lists_lfs || self.has_lfs(directory)
     }
 
-    /// Returns a line for an error about the project's files, which an empty submodule may explain.
+    /// Returns lines for an error about the project's files, which an empty submodule may explain.
     pub(crate) fn hint(&self) -> String {
-        let mut known = self.known.iter();
-        let first = known.find(|(_, defect)| **defect == Defect::Submodule);
-        first.map_or_else(String::new, |(path, _)| {
+        let empty = self
+            .known
+            .iter()
+            .filter(|(_, own)| **own == Defect::Submodule);
+        let lines = empty.take(3).map(|(path, _)| {
+            let reason = self.reason(path).map(|text| format!(". {text}"));
             format!(
-                "\nThe submodule {} is empty in this checkout",
-                path.display()
+                "\nThe submodule {} is empty in this checkout{}",
+                path.strip_prefix(CHECKOUT).unwrap_or(path).display(),
+                reason.unwrap_or_default()
             )
-        })
+        });
+        lines.collect()
+    }
+
+    /// Returns why the cluster has not fetched `path`, with the fix.
+    pub(crate) fn reason(&self, path: &Path) -> Option<&String> {
+        let mut reasons = path.ancestors().filter_map(|own| self.reasons.get(own));
+        reasons.find(|text| !text.is_empty())
     }
 
     /// Judges one file or directory, but not what is below it.
@@ -142,6 +151,7 @@ fn submodules(root: &Path) -> Vec<PathBuf> {
         .filter(|entry| entry.starts_with("160000 "));
     entries
         .filter_map(|entry| Some(root.join(entry.split_once('\t')?.1)))
+        .filter(|path| !fs::read_dir(path).is_ok_and(|mut own| own.next().is_some()))
         .collect()
 }
 

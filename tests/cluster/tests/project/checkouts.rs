@@ -196,7 +196,10 @@ volumes: {{data: }}
 #[test]
 fn content_that_git_has_not_fetched_matters_only_if_the_project_uses_it() {
     let (host, git) = start();
-    let pointer = "version https://git-lfs.github.com/spec/v1\noid sha256:00\nsize 1\n";
+    let pointer = &format!(
+        "version https://git-lfs.github.com/spec/v1\noid sha256:{:064}\nsize 1\n",
+        0
+    );
     for (name, text) in [
         ("compose.yaml", &*project("")),
         ("media/.gitattributes", "*.png filter=lfs"),
@@ -240,6 +243,8 @@ fn content_that_git_has_not_fetched_matters_only_if_the_project_uses_it() {
         );
         fails_with(&try_shoal(&host, &deploy_line(&git)), &[hazard]);
         git.push("Use it");
-        fails_with(&try_shoal(&host, SYNC), &[hazard]);
+        // The server has no Git LFS.
+        let cause = hazard.replace("setting:media/logo.png", "needs a Git LFS file");
+        fails_with(&try_shoal(&host, SYNC), &[&cause]);
     }
 }

@@ -1,4 +1,5 @@
 //! `shoal project`, environments and previews.
+mod checkout_parts;
 mod checkouts;
 mod checkouts_slow;
 pub(crate) mod checks;

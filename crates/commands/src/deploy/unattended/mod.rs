@@ -112,6 +112,16 @@ async fn deploy(cx: &Context, job: &Job, report: &RefCell<Report>) -> Result {
 
     let proposal = if job.commit.is_some() {
         let sources = &Sources::selected(&job.selection, name)?;
+        let wanted = ops::follow::wanted::find(cx, sources, job)
+            .boxed_local()
+            .await;
+        if !wanted.is_empty() {
+            *report.borrow_mut() = Report {
+                wanted,
+                ..Report::default()
+            };
+            return Ok(());
+        }
         let confirm: &dyn Fn() -> Result = &|| Ok(());
         if !ops::preview::start(
             cx,

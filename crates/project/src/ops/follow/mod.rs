@@ -4,6 +4,7 @@ pub mod questions;
 mod repository;
 pub mod sync;
 mod variables;
+pub mod wanted;
 
 use std::{
     collections::BTreeSet,

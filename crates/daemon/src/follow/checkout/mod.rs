@@ -1,16 +1,20 @@
 //! Fetches one commit, checks it against the limits, and unpacks the files that a project can read.
 
+mod parts;
+
 use std::{collections::BTreeMap, fs, io, path::Path, time::Duration};
 
+use shoal_image_name::digest::Digest;
 use shoal_process::TOOL_USER;
 use shoal_types::{
     git::{GitError, GitErrorKind as Kind},
     object::SourceCommit,
-    selection::{FILTERED, Selection},
+    selection::Selection,
     unattended::{CHECKOUT, Inputs, Job},
 };
 use tokio::time::{Instant, sleep};
 
+pub(super) use self::parts::Access;
 use super::{
     Result, blocking,
     git::{Git, WORK, explain},
@@ -37,7 +41,6 @@ const PARENT: &str = r"^(([^#]|[^#[:space:]]#+)*[^.#])?\.\.([^.]|$)";
 
 const FETCH: &str = "fetch --quiet --keep --no-tags --no-auto-gc --no-recurse-submodules";
 const LINK: &str = "120000";
-const SUBMODULE: &str = "160000";
 
 /// Creates a directory with an empty checkout, and room for its repository.
 pub(super) fn workspace(parent: &Path) -> io::Result<Scratch> {
@@ -45,14 +48,24 @@ pub(super) fn workspace(parent: &Path) -> io::Result<Scratch> {
     // Git must not be able to replace the root with a link.
     std::os::unix::fs::chown(&*work, Some(0), None)?;
     create_directory(&work.join("git"), TOOL_USER)?;
+    create_root(&work)?;
+    Ok(work)
+}
+
+/// Empties the deployment's root. The downloads stay.
+pub(super) fn clear(work: &Path) -> io::Result<()> {
+    shoal_fs::remove_tree(&work.join(ROOT))?;
+    create_root(work)
+}
+
+fn create_root(work: &Path) -> io::Result<()> {
     create_directory(&work.join(ROOT), 0)?;
     create_directory(&work.join(format!("{ROOT}{CHECKOUT}")), TOOL_USER)?;
 
     // Projects name this device where they need an empty file.
     create_directory(&work.join(ROOT).join("dev"), 0)?;
     let empty = fs::File::create(work.join(ROOT).join("dev/null"))?;
-    empty.set_permissions(std::os::unix::fs::PermissionsExt::from_mode(0o444))?;
-    Ok(work)
+    empty.set_permissions(std::os::unix::fs::PermissionsExt::from_mode(0o444))
 }
 
 /// A line of `git ls-tree --long`.
@@ -84,6 +97,8 @@ impl Entry {
 pub(super) struct Checkout<'a> {
     git: Git<'a>,
     work: &'a Path,
+    /// The path of a submodule in the checkout. Empty for the followed repository.
+    place: &'a str,
     /// The full name of the branch or tag.
     pub(super) reference: String,
     /// Git's name for the commit.
@@ -104,6 +119,7 @@ impl<'a> Checkout<'a> {
         let checkout = Self {
             git,
             work,
+            place: "",
             reference: name.clone(),
             commit: format!("{}^{{commit}}", commit.unwrap_or("FETCH_HEAD")),
             deadline: Instant::now() + TIMEOUT,
@@ -113,14 +129,7 @@ impl<'a> Checkout<'a> {
         };
         checkout.check_space(0).await?;
 
-        let format = if refs.commit(&name)?.len() == 64 {
-            "sha256"
-        } else {
-            "sha1"
-        };
-        checkout
-            .run(&["init", "--quiet", "--object-format", format])
-            .await?;
+        checkout.init(&refs.commit(&name)?).await?;
 
         match commit {
             Some(hash) => checkout.download_earlier(hash).await?,
@@ -128,6 +137,14 @@ impl<'a> Checkout<'a> {
         }
         checkout.check_space(0).await?;
         Ok(checkout)
+    }
+
+    /// Creates a repository for hashes like this one.
+    async fn init(&self, hash: &str) -> Result<()> {
+        let format = if hash.len() == 64 { "sha256" } else { "sha1" };
+        self.run(&["init", "--quiet", "--object-format", format])
+            .await
+            .map(drop)
     }
 
     async fn download(&self, flags: &[&str], name: &str) -> Result<()> {
@@ -177,17 +194,7 @@ impl<'a> Checkout<'a> {
     pub(super) async fn select(&mut self, selection: &Selection) -> Result<Inputs> {
         let files = &[&selection.files[..], &selection.env_files].concat();
         let directory = self.selected;
-        let list = self
-            .run(&["ls-tree", "-rtlz", "--full-tree", &self.commit])
-            .await?;
-        self.entries = list
-            .split('\0')
-            .filter_map(Entry::parse)
-            .take(MAX_FILES + 1)
-            .collect();
-        if self.entries.len() > MAX_FILES {
-            return Err(too_large(&format!("has more than {MAX_FILES} files")));
-        }
+        self.list().await?;
         if !self.entries.iter().any(|entry| entry.is_in(directory)) {
             self.entries.clear();
             return Ok(Inputs::default());
@@ -218,6 +225,18 @@ impl<'a> Checkout<'a> {
         })
     }
 
+    async fn list(&mut self) -> Result<()> {
+        let list = self
+            .run(&["ls-tree", "-rtlz", "--full-tree", &self.commit])
+            .await?;
+        let entries = list.split('\0').filter_map(Entry::parse);
+        self.entries = entries.take(MAX_FILES + 1).collect();
+        if self.entries.len() > MAX_FILES {
+            return Err(too_large(&format!("has more than {MAX_FILES} files")));
+        }
+        Ok(())
+    }
+
     /// Returns the inputs of the selected directory in another commit, if the server still has that.
     pub(super) async fn inputs_of(&self, commit: &str) -> Option<Inputs> {
         self.download_earlier(commit).await.ok()?;
@@ -231,28 +250,26 @@ impl<'a> Checkout<'a> {
         })
     }
 
-    /// Returns the object ID of each unpacked path. `job` learns which of them lack their real content.
-    pub(super) async fn unpack(mut self, job: &mut Job) -> Result<BTreeMap<String, String>> {
+    /// Unpacks the selected directory with the parts in [`Job::wanted`], and returns the object ID of
+    /// each path. `job` learns which paths still lack their real content.
+    pub(super) async fn unpack(
+        &mut self,
+        job: &mut Job,
+        access: Access<'_>,
+    ) -> Result<BTreeMap<String, String>> {
         let bytes = check(&self.entries, self.selected)?;
 
         // Attributes such as `eol` can make the files larger than their objects.
         self.max_bytes = self.check_space(bytes).await? + MAX_BYTES;
         self.run(&["checkout", "--quiet", "--", &self.pathspec("*")])
             .await?;
-        self.check_space(0).await?;
 
-        let absolute = |name: &str| Path::new(CHECKOUT).join(name);
-        let submodules = self.entries.iter().filter(|entry| entry.mode == SUBMODULE);
-        job.submodules = submodules.map(|entry| absolute(&entry.path)).collect();
-        let filtered = self
-            .run(&[&["ls-files", "-z"], &FILTERED[..]].concat())
-            .await?;
-        job.filtered = filtered.split_terminator('\0').map(absolute).collect();
-        Ok(self
-            .entries
-            .into_iter()
-            .map(|entry| (entry.path, entry.id))
-            .collect())
+        // A part needs room for its download and for its files.
+        self.max_bytes = self.check_space(0).await? + 2 * MAX_BYTES;
+        let mut ids = BTreeMap::new();
+        self.complete(job, access, &mut ids).await?;
+        self.check_space(0).await?;
+        Ok(ids)
     }
 
     /// Lists the selected files that match one of `patterns` and contain `expression`.
@@ -274,9 +291,15 @@ impl<'a> Checkout<'a> {
         )
     }
 
-    /// Runs Git in the checkout, until it ends or exceeds a limit.
     async fn run(&self, args: &[&str]) -> Result<String> {
-        let (files, repository) = (format!("{WORK}/{ROOT}{CHECKOUT}"), format!("{WORK}/git"));
+        self.run_with(&self.git, args).await
+    }
+
+    /// Runs Git in the checkout, until it ends or exceeds a limit.
+    async fn run_with(&self, git: &Git<'_>, args: &[&str]) -> Result<String> {
+        let files = format!("{WORK}/{ROOT}{CHECKOUT}/{}", self.place);
+        let name = Digest::of(self.place.as_bytes());
+        let repository = format!("{WORK}/git/{}", name.hex());
         let all = [
             &["-C", &files, "--git-dir", &repository, "--work-tree=."],
             args,
@@ -294,12 +317,12 @@ impl<'a> Checkout<'a> {
         };
 
         let output = tokio::select! {
-            output = Box::pin(self.git.run(Some(self.work), &all)) => output?,
+            output = Box::pin(git.run(Some(self.work), &all)) => output?,
             exceeded = watch => return exceeded,
         };
         match (output.status, args) {
             (Some(0), _) | (Some(1), ["grep", ..]) => Ok(output.stdout),
-            _ => Err(explain(self.git.revision, &output.stderr)),
+            _ => Err(explain(git.revision, &output.stderr)),
         }
     }
 

@@ -229,17 +229,20 @@ fn restore_all(
             _ => {}
         }
     }
-    // The deployment has also started the stopped services that it does not record.
-    let held = before
-        .services
-        .iter()
-        .filter(|old| old.is_held() && !names.contains(&old.spec.name));
-    updated.extend(held.filter_map(|old| {
-        Some((
-            old,
-            now.service(&old.spec.name).filter(|new| !new.is_held())?,
-        ))
-    }));
+    // The deployment does not record the stopped services that it has started, nor the servers that
+    // it has turned into one-time commands.
+    for old in &before.services {
+        if let Some(new) = now
+            .service(&old.spec.name)
+            .filter(|_| !names.contains(&old.spec.name))
+            && ((old.is_held() && !new.is_held())
+                || (spec::runs_once(&new.spec)
+                    && !spec::runs_once(&old.spec)
+                    && !before.has_completed(&old.spec)))
+        {
+            updated.push((old, new));
+        }
+    }
 
     let removed = before.services.iter();
     let removed: Vec<_> = removed

@@ -46,13 +46,14 @@ pub fn rootless_exec_root() -> Option<PathBuf> {
     (!user.is_root()).then(|| directory.join("shoal"))
 }
 
-/// Returns the pax records that keep the exact time, the holes and the extended attributes of a file.
-pub fn pax_records(path: &Path, metadata: &Metadata) -> io::Result<Vec<u8>> {
+/// Returns the pax records that keep the extended attributes of a file. `is_exact` adds its exact
+/// time and its holes, which differ between checkouts.
+pub fn pax_records(path: &Path, metadata: &Metadata, is_exact: bool) -> io::Result<Vec<u8>> {
     let mut records = Vec::new();
-    if let Some(time) = attributes::pax_time(metadata.mtime(), metadata.mtime_nsec()) {
+    if is_exact && let Some(time) = attributes::pax_time(metadata.mtime(), metadata.mtime_nsec()) {
         add_pax_record(&mut records, b"mtime", &time);
     }
-    if metadata.is_file() && metadata.blocks().saturating_mul(512) < metadata.len() {
+    if is_exact && metadata.is_file() && metadata.blocks().saturating_mul(512) < metadata.len() {
         add_pax_record(&mut records, PAX_HOLES.0.as_bytes(), PAX_HOLES.1);
     }
     // The attributes of macOS have no meaning on Linux.

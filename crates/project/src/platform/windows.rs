@@ -56,7 +56,7 @@ pub fn rootless_exec_root() -> Option<PathBuf> {
     None
 }
 
-pub fn pax_records(_path: &Path, _metadata: &Metadata) -> io::Result<Vec<u8>> {
+pub fn pax_records(_path: &Path, _metadata: &Metadata, _is_exact: bool) -> io::Result<Vec<u8>> {
     Ok(Vec::new())
 }
 

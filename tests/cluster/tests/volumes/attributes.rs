@@ -15,7 +15,7 @@ services:
     image: busybox:1
     command: sleep 1000
     stop_grace_period: 0s
-    volumes: ['data:/data', './seed:/seed']
+    volumes: ['data:/data', './seed:/seed', './uploads:/store']
     deploy: {update_config: {monitor: 200ms}}
 volumes: {data: }
 ";
@@ -67,6 +67,13 @@ fn every_copy_of_a_volume_keeps_its_files_and_attributes() {
     let (original, file) = (host.path("seed"), host.path("compose.yaml"));
     fill(&original);
     fs::write(&file, COMPOSE).unwrap();
+    let upload = |name: &str| {
+        let script = "import os, sys; open(sys.argv[1], 'w').write('a'); os.setxattr(sys.argv[1], 'user.type', b'png')";
+        let path = host.path(&format!("uploads/{name}"));
+        output_of(Command::new("/usr/bin/python3").args(["-c", script, &path]));
+    };
+    fs::create_dir(host.path("uploads")).unwrap();
+    upload("first.bin");
 
     shoal(host, &format!("deploy -f {file} --yes --no-check"));
     let names = shoal(host, "volume ls --cluster --quiet");
@@ -76,6 +83,19 @@ fn every_copy_of_a_volume_keeps_its_files_and_attributes() {
         &find(seeded),
         &["--no-devices", "--no-specials", "--info=nonreg0"],
     );
+
+    // Without a setting, each deployment sends the directory's changes.
+    upload("second.bin");
+    shoal(host, &format!("deploy -f {file} --yes --no-check"));
+    let store = find(names.lines().find(|name| name.contains("uploads")).unwrap());
+    let script = "import os, sys; print(*(os.getxattr(own, 'user.type') for own in sys.argv[1:]))";
+    let files = ["first", "second"].map(|name| format!("{store}/{name}.bin"));
+    let types = output_of(
+        Command::new("/usr/bin/python3")
+            .args(["-c", script])
+            .args(files),
+    );
+    assert_eq!(types, "b'png' b'png'\n");
 
     let first = find("shop_data");
     fill(&first);
@@ -100,7 +120,8 @@ fn every_copy_of_a_volume_keeps_its_files_and_attributes() {
         host,
         &format!("volume restore shop_data --from {id} --as restored"),
     );
-    assert_same(&original, &find("restored"), &[]);
+    // restic 0.14 skips the extended attributes of a symbolic link.
+    assert_same(&original, &find("restored"), &["--exclude=/link"]);
 
     let other = usize::from(first == on(0, "shop_data"));
     shoal(

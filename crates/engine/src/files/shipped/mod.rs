@@ -15,7 +15,7 @@ use std::{
     fs::File,
     io::{self, BufReader, Read as _, Write as _},
     os::{
-        fd::OwnedFd,
+        fd::{AsRawFd as _, OwnedFd},
         unix::fs::{MetadataExt as _, fchown},
     },
     path::Path,
@@ -444,6 +444,11 @@ impl Shipped {
         fs::chownat(&parent, UNFINISHED, user, group, AtFlags::SYMLINK_NOFOLLOW)?;
         if let Some(made) = made {
             fs::fchmod(&made, mode)?;
+            // No container can change the staging directory, so its paths are safe to use.
+            let staged = std::fs::read_link(format!("/proc/self/fd/{}", source.as_raw_fd()))?;
+            for (name, value) in shoal_fs::attributes::read(&staged)? {
+                fs::fsetxattr(&made, &name[..], &value, fs::XattrFlags::empty())?;
+            }
             made.sync_all()?;
         }
         Ok(fs::renameat(&parent, UNFINISHED, &parent, name)?)

@@ -75,6 +75,7 @@ pub fn fingerprint(path: &Path) -> Option<Fingerprint> {
     let options = Options {
         is_data: false,
         is_sent_once: false,
+        keeps_attributes: false,
         max_bytes: DEFAULT_MAX_BYTES,
         excluded: &[],
         owner: (0, 0),
@@ -168,6 +169,8 @@ pub(crate) struct Options<'a> {
     pub is_data: bool,
     /// The content is sent only once, so it need not be the same in each checkout.
     pub is_sent_once: bool,
+    /// Extended attributes and hard links are kept, because the content fills a data volume.
+    pub keeps_attributes: bool,
     pub max_bytes: u64,
     /// The paths below it that are mounted separately.
     pub excluded: &'a [&'a Path],
@@ -228,8 +231,9 @@ impl Content {
                 content.files += 1;
                 content.bytes += metadata.len();
             }
-            let (pax_records, inode) = if options.is_sent_once {
-                let records = platform::pax_records(&source, &metadata).map_err(failed)?;
+            let (pax_records, inode) = if options.keeps_attributes {
+                let records = platform::pax_records(&source, &metadata, options.is_sent_once)
+                    .map_err(failed)?;
                 (records, platform::shared_inode(&metadata))
             } else {
                 Default::default()

@@ -118,6 +118,7 @@ fn convert(loaded: &mut Loaded, stack: &Stack<'_>, earlier: &Earlier) -> Uploads
         let options = content::Options {
             is_data: *kind != Kind::Shipped && rule.is_none_or(Update::is_data),
             is_sent_once: *kind != Kind::Shipped && rule.is_none(),
+            keeps_attributes: *kind != Kind::Shipped,
             max_bytes: source.setting.map_or(DEFAULT_MAX_BYTES, |_| MAX_BYTES),
             excluded: &excluded,
             owner,

@@ -1,5 +1,8 @@
 //! The extended attributes that every copy of a volume's data keeps, and their form in an archive.
 
+use base64::prelude::{BASE64_STANDARD_NO_PAD, Engine as _};
+use percent_encoding::{NON_ALPHANUMERIC, percent_encode};
+
 /// The prefix of extended attributes in pax records.
 pub const PAX_PREFIX: &str = "SCHILY.xattr.";
 /// The pax record of a file whose runs of zeros are holes. Every `tar` ignores a comment, whereas
@@ -29,9 +32,29 @@ pub fn add_pax_record(records: &mut Vec<u8>, key: &[u8], value: &[u8]) {
     records.extend([format!("{length} ").as_bytes(), key, b"=", value, b"\n"].concat());
 }
 
-/// Returns the value of the pax record `mtime`, unless the header's whole seconds are exact.
+/// Returns the pax record of an extended attribute. The usual record cannot hold every name, because
+/// its key is text that ends at `=`. Those names get libarchive's record.
+pub fn pax_attribute(name: &[u8], value: &[u8]) -> (String, Vec<u8>) {
+    match std::str::from_utf8(name) {
+        Ok(name) if !name.contains('=') => (format!("{PAX_PREFIX}{name}"), value.to_vec()),
+        _ => (
+            format!(
+                "LIBARCHIVE.xattr.{}",
+                percent_encode(name, NON_ALPHANUMERIC)
+            ),
+            BASE64_STANDARD_NO_PAD.encode(value).into_bytes(),
+        ),
+    }
+}
+
+/// Returns the value of the pax record `mtime`, unless the header can hold the time exactly.
 pub fn pax_time(seconds: i64, nanos: i64) -> Option<Vec<u8>> {
-    (seconds >= 0 && nanos != 0).then(|| format!("{seconds}.{nanos:09}").into_bytes())
+    let text = match (seconds, nanos) {
+        (0.., 0) => return None,
+        (0.., _) | (_, 0) => format!("{seconds}.{nanos:09}"),
+        _ => format!("-{}.{:09}", -(seconds + 1), 1_000_000_000 - nanos),
+    };
+    Some(text.into_bytes())
 }
 
 #[cfg(target_os = "linux")]

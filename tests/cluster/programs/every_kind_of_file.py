@@ -28,6 +28,7 @@ with open("sparse", "wb") as file:
 os.link("plain", "shared/second-name")
 os.symlink("../nowhere", "link")
 os.mkfifo("pipe")
+os.link("pipe", "shared/second-pipe")
 os.mknod("device", stat.S_IFCHR | 0o600, os.makedev(1, 3))
 
 os.chown("private", 999, 998)
@@ -38,6 +39,7 @@ os.chmod("shared", 0o3775)
 for name, key, value in [
     ("plain", "user.content-type", b"image/png"),
     ("plain", "user.binary", b"\0\n\xff="),
+    ("plain", "user.a=b%", b"1"),
     ("layer", "user.overlay.opaque", b"y"),
     ("layer", "trusted.origin", b"a"),
     ("link", "trusted.origin", b"b"),
@@ -49,3 +51,4 @@ for name, key, value in [
     os.setxattr(name, key, value, follow_symlinks=False)
 for name in ["plain", "link", "shared", "."]:
     os.utime(name, ns=(1_600_000_000_123_456_789,) * 2, follow_symlinks=False)
+os.utime("program", ns=(-315_619_200_250_000_000,) * 2)

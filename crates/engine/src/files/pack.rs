@@ -12,7 +12,9 @@ use rustix::{
     fs::{self, FileType, OFlags, Stat},
     io::Errno,
 };
-use shoal_fs::attributes::{PAX_HOLES, PAX_PREFIX, add_pax_record, is_copied, pax_time};
+use shoal_fs::attributes::{
+    PAX_HOLES, PAX_PREFIX, add_pax_record, is_copied, pax_attribute, pax_time,
+};
 use tar::{EntryType, Header};
 
 use super::{
@@ -146,6 +148,21 @@ impl Packer<'_> {
                 ));
             }
         }
+        // Docker's archives link only regular files.
+        let is_linked = match kind(&stat) {
+            FileType::Directory | FileType::Socket | FileType::Unknown => false,
+            FileType::RegularFile => true,
+            _ => self.form == Form::Volume,
+        };
+        if is_linked && stat.st_nlink > 1 {
+            if let Some(first) = self.links.get(&(stat.st_dev, stat.st_ino)).cloned() {
+                header.set_entry_type(EntryType::Link);
+                return self
+                    .append(header, name, &first, &[], io::empty())
+                    .map(|()| Vec::new());
+            }
+            self.links.insert((stat.st_dev, stat.st_ino), name.to_vec());
+        }
         match kind(&stat) {
             FileType::Directory => return self.directory(path, name, &found, &stat, header),
             FileType::RegularFile => self.file(path, name, found, &stat, header)?,
@@ -219,14 +236,6 @@ impl Packer<'_> {
         stat: &Stat,
         mut header: Header,
     ) -> io::Result<()> {
-        if stat.st_nlink > 1 {
-            if let Some(first) = self.links.get(&(stat.st_dev, stat.st_ino)) {
-                let first = first.clone();
-                header.set_entry_type(EntryType::Link);
-                return self.append(header, name, &first, &[], io::empty());
-            }
-            self.links.insert((stat.st_dev, stat.st_ino), name.to_vec());
-        }
         let opened = reopen(&found, OFlags::RDONLY)?;
         let mut attributes = self.records(&opened, stat)?;
         if let Some(ids) = self.root.remap_at(path) {
@@ -261,7 +270,7 @@ impl Packer<'_> {
         let mut records = read_attributes(
             |names| fs::listxattr(path.as_str(), spare_capacity(names)),
             |name, value| fs::getxattr(path.as_str(), name, spare_capacity(value)),
-            |name| is_copied(name.as_bytes()),
+            is_copied,
         )?;
         let nanos = i64::try_from(stat.st_mtime_nsec).unwrap_or(0);
         records.extend(pax_time(stat.st_mtime, nanos).map(|time| ("mtime".to_owned(), time)));
@@ -332,14 +341,14 @@ pub(super) fn attributes(file: impl AsFd) -> io::Result<Vec<(String, Vec<u8>)>> 
     read_attributes(
         |names| fs::flistxattr(&file, spare_capacity(names)),
         |name, value| fs::fgetxattr(&file, name, spare_capacity(value)),
-        is_portable,
+        |name| std::str::from_utf8(name).is_ok_and(is_portable),
     )
 }
 
 fn read_attributes(
     list: impl Fn(&mut Vec<u8>) -> Result<usize, Errno>,
-    get: impl Fn(&str, &mut Vec<u8>) -> Result<usize, Errno>,
-    is_kept: fn(&str) -> bool,
+    get: impl Fn(&[u8], &mut Vec<u8>) -> Result<usize, Errno>,
+    is_kept: fn(&[u8]) -> bool,
 ) -> io::Result<Vec<(String, Vec<u8>)>> {
     let mut names = Vec::with_capacity(ATTRIBUTES_MAX);
     match list(&mut names) {
@@ -347,12 +356,12 @@ fn read_attributes(
         Ok(_) | Err(Errno::NOTSUP | Errno::IO) => {}
         Err(errno) => return Err(errno.into()),
     }
-    let names = names.split(|byte| *byte == 0).flat_map(std::str::from_utf8);
+    let names = names.split(|byte| *byte == 0);
     let mut attributes = Vec::new();
     for name in names.filter(|name| is_kept(name)) {
         let mut value = Vec::with_capacity(ATTRIBUTES_MAX);
         match get(name, &mut value) {
-            Ok(_) => attributes.push((format!("{PAX_PREFIX}{name}"), value[..].to_vec())),
+            Ok(_) => attributes.push(pax_attribute(name, &value)),
             // The attribute was removed after it was listed.
             Err(Errno::NODATA) => {}
             Err(errno) => return Err(errno.into()),

@@ -59,11 +59,8 @@ pub fn pax_records(path: &Path, metadata: &Metadata, is_exact: bool) -> io::Resu
     // The attributes of macOS have no meaning on Linux.
     #[cfg(target_os = "linux")]
     for (name, value) in attributes::read(path)? {
-        add_pax_record(
-            &mut records,
-            &[attributes::PAX_PREFIX.as_bytes(), &name].concat(),
-            &value,
-        );
+        let (key, value) = attributes::pax_attribute(&name, &value);
+        add_pax_record(&mut records, key.as_bytes(), &value);
     }
     #[cfg(not(target_os = "linux"))]
     let _ = path;

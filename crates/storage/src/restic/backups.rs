@@ -28,6 +28,8 @@ use super::{
 
 /// From this release on, restic itself preserves all targets of links.
 const EXACT_LINKS: Release = (0, 17);
+/// The first release that has `--sparse`.
+const HOLES: Release = (0, 15);
 /// The first release that has `--exclude-xattr`.
 const ATTRIBUTE_FILTERS: Release = (0, 18);
 /// Marks a backup with more such links than its tags can hold.
@@ -262,9 +264,15 @@ impl Restic {
         self.progress
             .send_modify(|now| now.total_bytes = backup.bytes);
 
+        let (mut args, release) = (
+            vec!["restore", &backup.id, "--target=/"],
+            self.release().await?,
+        );
+        if release >= Some(HOLES) {
+            args.push("--sparse");
+        }
         // restic removes the attributes that the backup lacks, which SELinux refuses for its label.
-        let mut args = vec!["restore", &backup.id, "--target=/"];
-        if self.release().await? >= Some(ATTRIBUTE_FILTERS) {
+        if release >= Some(ATTRIBUTE_FILTERS) {
             args.push("--exclude-xattr=security.selinux");
         }
         let mut call = Call::reading(&args);

@@ -3,7 +3,7 @@
 use std::{fs, os::unix::fs::MetadataExt as _, path::Path, process::Command};
 
 use cluster_tests::{
-    Cluster,
+    Cluster, cache,
     line::{load_busybox, shoal},
 };
 
@@ -57,7 +57,10 @@ fn assert_same(original: &str, copy: &str, flags: &[&str]) {
 
 #[test]
 fn every_copy_of_a_volume_keeps_its_files_and_attributes() {
-    let cluster = Cluster::formed(1, 1);
+    let search = std::env::var("PATH").unwrap();
+    let search = format!("{}/backups/bin:{search}", cache().unwrap().display());
+    let cluster = Cluster::with_hosts(2, |_, host| Ok(host.with_daemon_variable("PATH", &search)));
+    cluster.form(1);
     cluster.hosts().iter().for_each(load_busybox);
     let host = cluster.host(0);
     let on = |index: usize, name: &str| {
@@ -120,8 +123,8 @@ fn every_copy_of_a_volume_keeps_its_files_and_attributes() {
         host,
         &format!("volume restore shop_data --from {id} --as restored"),
     );
-    // restic 0.14 skips the extended attributes of a symbolic link.
-    assert_same(&original, &find("restored"), &["--exclude=/link"]);
+    // restic restores each name of a pipe as a separate one.
+    assert_same(&original, &find("restored"), &["--exclude=second-pipe"]);
 
     let other = usize::from(first == on(0, "shop_data"));
     shoal(

@@ -182,6 +182,8 @@ pub struct Loaded {
     /// The name that the files give the project.
     pub name: String,
     pub report: Report,
+    /// The services of inactive profiles. Only their builds are used, as the bases of other builds.
+    pub inactive: BTreeMap<String, Service>,
     /// The base of relative paths.
     pub directory: PathBuf,
     /// The flags that load this project again from `directory`.
@@ -382,7 +384,7 @@ pub fn load(sources: &Sources, stack: &str, interpolates: bool) -> Result<Loaded
             active.extend(service.profiles.clone());
         }
     }
-    remove_inactive(&mut project, &active, &mut report);
+    let inactive = remove_inactive(&mut project, &active, &mut report);
     if sources.is_project {
         normalize::apply(&mut project, &environment, &mut report);
         report.variables.collect(&mut project, &environment);
@@ -393,6 +395,7 @@ pub fn load(sources: &Sources, stack: &str, interpolates: bool) -> Result<Loaded
         project,
         name,
         report,
+        inactive,
         directory,
         selection,
         attributes: BTreeMap::new(),
@@ -424,6 +427,7 @@ pub fn generated(name: &str, content: &serde_json::Value) -> Loaded {
         project,
         name: name.to_owned(),
         report,
+        inactive: BTreeMap::new(),
         directory: "/".into(),
         selection: Selection::default(),
         attributes: BTreeMap::new(),
@@ -458,10 +462,14 @@ fn version(version: &mut String) {
     }
 }
 
-/// Removes the services of inactive profiles, and the secrets and configs that only they use.
-fn remove_inactive(project: &mut Project, active: &[String], report: &mut Report) {
+/// Removes and returns the services of inactive profiles. The secrets and configs that only they use go too.
+fn remove_inactive(
+    project: &mut Project,
+    active: &[String],
+    report: &mut Report,
+) -> BTreeMap<String, Service> {
     let is_active = |profile: &String| active.contains(profile) || active.iter().any(|a| a == "*");
-    let before = used_files(project);
+    let (before, mut inactive) = (used_files(project), BTreeMap::new());
     project.services.0.retain(|name, service| {
         let stays = service.profiles.is_empty() || service.profiles.iter().any(is_active);
         if !stays {
@@ -479,6 +487,7 @@ fn remove_inactive(project: &mut Project, active: &[String], report: &mut Report
                 _ => format!("is skipped: enable it with --profile {profiles}"),
             };
             report.warning("profiles", &format!("service {name}"), &message, 0);
+            inactive.insert(name.replace('.', "-"), service.clone());
         }
         stays
     });
@@ -487,6 +496,7 @@ fn remove_inactive(project: &mut Project, active: &[String], report: &mut Report
     for ((files, before), after) in files.into_iter().zip(before).zip(after) {
         files.retain(|name, _| after.contains(name) || !before.contains(name));
     }
+    inactive
 }
 
 /// Returns the names of the secrets and of the configs that services use.

@@ -14,7 +14,7 @@ pub(crate) fn services(loaded: &mut Loaded) {
         .collect();
     for (name, service) in services {
         if service.image.is_empty() && service.build.0 != Build::default() {
-            service.image = format!("{}-{name}", loaded.name).to_lowercase();
+            service.image = super::builds::default_image(&loaded.name, name);
         }
         if service.restart.is_empty() && run_once.contains(name) {
             "no".clone_into(&mut service.restart);

@@ -13,13 +13,19 @@ use super::{
 
 /// Returns the wanted builds and those whose images they use, each behind its bases.
 ///
-/// A base is built even if its service is not deployed. Its tag may be from another checkout, from a
-/// plan that was never applied, or from a release that was rolled back.
+/// A base is built even if its service is not deployed, or is `inactive`. Its tag may be from another
+/// checkout, from a plan that was never applied, or from a release that was rolled back.
 pub(super) fn select(
     mut requests: Vec<Request>,
+    mut inactive: Vec<Request>,
     project: &Project,
     is_wanted: impl Fn(&Request) -> bool,
 ) -> Vec<Request> {
+    // A profile for development often builds another variant of an active service's image.
+    let active: BTreeSet<_> = requests.iter().map(|own| repository(&own.image)).collect();
+    inactive.retain(|own| !active.contains(&repository(&own.image)));
+    requests.append(&mut inactive);
+
     let (mut named, mut assumed) = (Graph::new(), Graph::new());
     for request in &requests {
         let (inputs, name) = (Inputs::of(request), request.service.as_str());
@@ -34,8 +40,10 @@ pub(super) fn select(
 
         // If variables compose the name of a base image, only `depends_on` can tell which it is.
         let mut images = inputs.images;
-        if inputs.has_computed_base {
-            let needed = project.services.0[name].depends_on.0.keys();
+        if inputs.has_computed_base
+            && let Some(own) = project.services.0.get(name)
+        {
+            let needed = own.depends_on.0.keys();
             let needed = needed.filter_map(|key| project.services.0.get(key));
             images.extend(needed.map(|service| repository(&service.image)));
         }
@@ -45,7 +53,9 @@ pub(super) fn select(
     // A service often depends on a migration whose image is built from its own.
     let has_cycle = !waves(assumed.clone()).1.is_empty();
     let graph = if has_cycle { named } else { assumed };
-    let wanted = requests.iter().filter(|request| is_wanted(request));
+    let wanted = requests
+        .iter()
+        .filter(|own| project.services.0.contains_key(&own.service) && is_wanted(own));
     let mut pending: Vec<_> = wanted.map(|request| request.service.as_str()).collect();
     let mut needed = BTreeSet::new();
     while let Some(name) = pending.pop() {
@@ -137,7 +147,7 @@ fn repository(image: &str) -> String {
 mod tests {
     use crate::{
         tests::{OPTIONS, load},
-        translate::builds::requests,
+        translate::builds::{of_inactive, requests},
     };
 
     /// Returns the builds that a deployment of `migrate` runs. `app` has these keys and this Dockerfile.
@@ -151,7 +161,9 @@ mod tests {
         let (_root, mut loaded) = load(&[("compose.yaml", &file), ("Dockerfile", dockerfile)]);
         let builds = requests(&mut loaded, OPTIONS);
         loaded.report.check().unwrap();
-        let builds = super::select(builds, &loaded.project, |own| own.service == "migrate");
+        let builds = super::select(builds, Vec::new(), &loaded.project, |own| {
+            own.service == "migrate"
+        });
         let names: Vec<_> = builds.into_iter().map(|build| build.service).collect();
         names.join(" ")
     }
@@ -200,11 +212,37 @@ mod tests {
   f: {build: {dockerfile_inline: FROM same}}";
         let (_root, mut loaded) = load(&[("compose.yaml", file)]);
         crate::translate::adapt::services(&mut loaded);
-        let builds = super::select(requests(&mut loaded, OPTIONS), &loaded.project, |_| true);
+        let builds = super::select(
+            requests(&mut loaded, OPTIONS),
+            Vec::new(),
+            &loaded.project,
+            |_| true,
+        );
 
         let marks = builds
             .iter()
             .flat_map(|own| [if own.is_concurrent { "+" } else { " " }, &own.service]);
         assert_eq!(marks.collect::<String>(), " a+b c d e+f");
+    }
+
+    #[test]
+    fn an_inactive_profile_is_built_only_as_a_base() {
+        let file = "services:
+  app: {image: app, build: {dockerfile_inline: FROM base}}
+  worker: {image: worker, build: {dockerfile_inline: FROM app}}
+  base: {image: base, profiles: [build], build: .}
+  dev: {image: 'app:dev', profiles: [dev], build: .}
+  other: {profiles: [dev], build: .}
+  broken: {profiles: [dev], build: ./missing}";
+        let (_root, mut loaded) = load(&[("compose.yaml", file), ("Dockerfile", "FROM scratch")]);
+        let (active, inactive) = (
+            requests(&mut loaded, OPTIONS),
+            of_inactive(&loaded, OPTIONS),
+        );
+        loaded.report.check().unwrap();
+
+        let builds = super::select(active, inactive, &loaded.project, |_| true);
+        let names: Vec<_> = builds.iter().map(|build| &*build.service).collect();
+        assert_eq!(names, ["base", "app", "worker"]);
     }
 }

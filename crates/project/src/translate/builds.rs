@@ -70,6 +70,34 @@ pub(crate) fn requests(loaded: &mut Loaded, options: ImageOptions) -> Vec<Reques
     requests
 }
 
+/// Returns the valid builds of the inactive profiles. A base image is often in one, so that it is
+/// not started.
+pub(crate) fn of_inactive(loaded: &Loaded, options: ImageOptions) -> Vec<Request> {
+    let services = loaded.inactive.iter();
+    let services = services.filter(|(_, own)| own.build.0 != Build::default());
+    let requests = services.filter_map(|(name, service)| {
+        let mut args = request(loaded, &service.build.0, options).ok()?;
+        let image = match service.image.as_str() {
+            "" => default_image(&loaded.name, name),
+            image => image.to_owned(),
+        };
+        args.tag.push(image.clone());
+        Some(Request {
+            service: name.clone(),
+            image,
+            args,
+            is_always_built: false,
+            is_concurrent: false,
+        })
+    });
+    requests.collect()
+}
+
+/// Returns the name of the image that a service without `image` builds.
+pub(crate) fn default_image(project: &str, service: &str) -> String {
+    format!("{project}-{service}").to_lowercase()
+}
+
 fn request(loaded: &Loaded, build: &Build, options: ImageOptions) -> Result<BuildSpec> {
     let context = match build.context.as_str() {
         "" => loaded.directory.to_string_lossy().into_owned(),

@@ -79,6 +79,7 @@ pub fn translate(loaded: &mut Loaded, facts: &Facts, options: &Options) -> Resul
         checkout::project(loaded, existing);
     }
     let builds = builds::requests(loaded, options.images);
+    let inactive = builds::of_inactive(loaded, options.images);
     builds::drop_build_secrets(loaded);
     loaded.report.standing_notes = take(&mut loaded.report.plan_notes);
 
@@ -135,7 +136,7 @@ pub fn translate(loaded: &mut Loaded, facts: &Facts, options: &Options) -> Resul
     }
 
     let selected = subset::select(&desired, existing, stack, &options.services)?;
-    let builds = build_order::select(builds, &loaded.project, |build| {
+    let builds = build_order::select(builds, inactive, &loaded.project, |build| {
         let services = desired
             .services
             .iter()

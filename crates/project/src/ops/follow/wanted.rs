@@ -39,7 +39,13 @@ pub async fn find(cx: &Context, sources: &Sources, job: &Job) -> Vec<PathBuf> {
             for path in used.chain(&loaded.report.env_files) {
                 found.append(&mut checkout.defects(path));
             }
-            for service in loaded.project.services.0.values() {
+            for service in loaded
+                .project
+                .services
+                .0
+                .values()
+                .chain(loaded.inactive.values())
+            {
                 found.extend(of_build(&service.build.0, &loaded.directory, &mut checkout));
             }
             found

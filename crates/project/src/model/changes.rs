@@ -61,6 +61,7 @@ impl Description {
         let (mut old, mut new) = (old.clone(), new.clone());
         let stored = variables::take_changes(&mut old, &mut new);
         let rest = [
+            mode_change(&old, &new),
             stored,
             opened_ports(&old, &new),
             changed_files(&old, &new),
@@ -89,6 +90,17 @@ impl Description {
         self.all.push(line.to_owned());
         self.brief.push(line.to_owned());
     }
+}
+
+fn mode_change(old: &ServiceSpec, new: &ServiceSpec) -> Vec<String> {
+    let [old, new] = [old, new].map(|spec| match &spec.mode {
+        mode if mode.global_job.is_some() => "global-job",
+        mode if mode.global.is_some() => "global",
+        mode if mode.is_job() => "replicated-job",
+        _ => "replicated",
+    });
+    let line = format!("deploy.mode: {old} -> {new}, so all tasks stop before the new ones start");
+    Vec::from_iter((old != new).then_some(line))
 }
 
 /// Returns whether an update changes only the image, variables, replicas or the content of files.

@@ -262,6 +262,15 @@ services:
         );
     }
 
+    let plan = shoal(
+        host,
+        &format!(
+            "deploy -f {} --rollback 2 --plan --accept detach:shop_data",
+            host.path("compose.yaml")
+        ),
+    );
+    assert!(plan.contains("deploy.mode: replicated -> global"), "{plan}");
+
     // A failed change is undone, and a replica's own data prevents one.
     let failing = format!("mode: global, restart_policy: {{condition: none}}, {quick}");
     refused(&deploy(&failing, "exit 3", ""), "shop_app");

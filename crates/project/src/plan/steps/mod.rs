@@ -284,15 +284,6 @@ impl<'a> Planner<'a> {
         } else if old.is_some_and(|old| old.task_template.force_update < forced) {
             lines.push("the image was rebuilt");
         }
-        let kind = |spec: &ServiceSpec| {
-            (
-                spec.mode.is_job(),
-                spec.mode.global.is_some() || spec.mode.global_job.is_some(),
-            )
-        };
-        if old.is_some_and(|old| kind(old) != kind(&submission.spec)) {
-            lines.push("is replaced: all of its tasks stop before those of the new mode start");
-        }
         let is_same = old.is_some() && lines.all.is_empty();
         if is_same && (is_forced || submission.spec.runs_when_updated()) {
             submission.reason = Reason::Rerun;

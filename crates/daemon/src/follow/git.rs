@@ -353,7 +353,10 @@ pub(super) fn explain(
     let lines = stderr
         .lines()
         .map(|line| line.trim_start_matches("fatal: ").trim());
-    let lines = lines.take_while(|line| !line.starts_with("Could not read from remote"));
+    // The rest is general advice, or names a log of git-lfs that is deleted with the checkout.
+    let lines = lines.take_while(|line| {
+        !line.starts_with("Could not read from remote") && !line.starts_with("Errors logged to")
+    });
     let reason = printable(&lines.collect::<Vec<_>>().join(" "), 500);
     kind.error(format!(
         "failed to read {}: {}. {fix}",

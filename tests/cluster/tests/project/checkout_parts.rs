@@ -97,6 +97,13 @@ fn only_the_used_and_allowed_parts_are_fetched() {
     );
     assert!(shoal(&host, "service ls").contains("shop_extra"));
 
+    git.git(&["-C", "theme", "commit", "--allow-empty", "-m", "Not pushed"]);
+    git.push("Update the theme");
+    fails_with(
+        &try_shoal(&host, SYNC),
+        &["submodule theme", "push it there"],
+    );
+
     let unused = fs::read_to_string(git.work().join("unused.bin")).unwrap();
     let requests = fs::read_to_string(www.join("requests")).unwrap();
     assert!(!requests.contains(&unused[54..118]), "{requests}");

@@ -58,7 +58,7 @@ impl Access<'_> {
         let is_allowed = self.grant.allow.iter().any(|own| own.covers(&needed));
         if !is_allowed && self.grant.role != AccessRole::Admin {
             return Err(format!(
-                "To let the cluster fetch it, run: shoal project follow --allow {needed}"
+                "To let the cluster fetch it, add --allow {needed} to the flags of shoal project follow"
             ));
         }
         Ok(source)
@@ -195,6 +195,15 @@ impl Checkout<'_> {
         part.init(&entry.id).await?;
         if part.list().await.is_err() {
             part.download_earlier(&entry.id).await?;
+            // The error is retried, because the commit may still arrive.
+            part.run(&["cat-file", "-e", &part.commit])
+                .await
+                .map_err(|_| {
+                    GitErrorKind::Reference.error(format!(
+                        "{} has no commit {:.12}: push it there",
+                        source.url, entry.id
+                    ))
+                })?;
             part.list().await?;
         }
         part.check_space(check(&part.entries, "")?).await?;

@@ -43,9 +43,11 @@ impl User<'_> {
             self.attempt(&format!("{DEPLOY} -f compose.yaml -f migration.yaml"));
             drain.join().unwrap()
         });
+        // A restore may have brought back the record of an earlier run, which has no node.
         let runs = tasks();
+        let count = runs.lines().filter(|line| !line.starts_with(':')).count();
         assert!(
-            runs.starts_with(&format!("{node}:Complete")) && runs.lines().count() == 1,
+            runs.starts_with(&format!("{node}:Complete")) && count == 1,
             "MIGRATION: it has not run exactly once: {runs}"
         );
 

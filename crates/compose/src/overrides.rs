@@ -90,12 +90,6 @@ pub(super) fn prepare(base: &mut Service, over: &mut Service) {
             .iter()
             .all(|new| new.target == old.target || target(new) != target(old))
     });
-
-    if let (Some(base), Some(over)) = (&mut base.healthcheck, &over.healthcheck)
-        && over.disable
-    {
-        base.test.0.clear();
-    }
 }
 
 /// Moves the secrets or configs of `base` to `over`, except those whose target it already has.

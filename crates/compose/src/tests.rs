@@ -598,6 +598,18 @@ fn small_files_that_multiply_each_other_are_refused() {
 }
 
 #[test]
+fn a_later_file_can_enable_a_health_check_again() {
+    let files = ["{test: x}", "{disable: true}", "{disable: false}"];
+    let files = files.map(|check| format!("services: {{a: {{image: x, healthcheck: {check}}}}}"));
+    let services = |texts: &[&str]| loaded_as(true, texts).project.services.0;
+
+    assert_eq!(
+        services(&[&files[0], &files[1], &files[2]]),
+        services(&[&files[0]])
+    );
+}
+
+#[test]
 fn forms_that_only_compose_accepts_get_their_plain_meaning() {
     for (written, plain) in [
         (

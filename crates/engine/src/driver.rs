@@ -70,7 +70,7 @@ pub trait Workload: Send {
         None
     }
 
-    /// Returns whether only the health check keeps requests from the container. The check then runs early.
+    /// Returns whether only the health check keeps the container from counting as started. The check then runs early.
     fn awaits_health(&self) -> bool {
         false
     }

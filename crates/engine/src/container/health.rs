@@ -53,6 +53,8 @@ pub struct Check {
     pub timeout: Duration,
     pub start_period: Duration,
     pub start_interval: Duration,
+    /// The start period has an interval that someone has chosen, so no early probes are added.
+    pub is_paced: bool,
     /// Failures in a row that make a container unhealthy; at least 1.
     pub retries: u32,
 }
@@ -93,11 +95,14 @@ impl Check {
         };
         let own_retries = service.map(|check| check.retries).into_iter();
         let mut retries = own_retries.chain(image_check.map(|check| check.retries));
+        let start_period = time(|c| c.start_period, |c| c.start_period, Duration::ZERO);
+        let chosen = time(|c| c.start_interval, |c| c.start_interval, Duration::ZERO);
         Some(Self {
             command,
+            is_paced: !start_period.is_zero() && !chosen.is_zero(),
             interval: time(|c| c.interval, |c| c.interval, INTERVAL),
             timeout: time(|c| c.timeout, |c| c.timeout, TIMEOUT),
-            start_period: time(|c| c.start_period, |c| c.start_period, Duration::ZERO),
+            start_period,
             start_interval: time(|c| c.start_interval, |c| c.start_interval, START_INTERVAL),
             retries: retries.find(|count| *count > 0).unwrap_or(RETRIES),
         })
@@ -229,12 +234,14 @@ impl Monitor {
                 let is_early = tokio::select! {
                     biased;
                     () = &mut due => false,
-                    true = early, if health.status == HealthStatus::Starting => true,
+                    true = early, if health.status == HealthStatus::Starting && !check.is_paced => true,
                 };
 
                 let age = started.elapsed();
                 let probe = run(check.clone()).await;
-                early_pause = startup_pause(age).max(MIN_EARLY_PAUSE);
+                // A check that starts a whole runtime must leave the CPU to the starting program.
+                let duration = started.elapsed().saturating_sub(age);
+                early_pause = startup_pause(age).max(MIN_EARLY_PAUSE).max(duration);
                 if is_early && probe.as_ref().is_none_or(|probe| probe.exit_code != 0) {
                     continue;
                 }
@@ -403,6 +410,7 @@ mod tests {
             timeout: TIMEOUT,
             start_period: Duration::ZERO,
             start_interval: START_INTERVAL,
+            is_paced: false,
             retries: RETRIES,
         };
         assert_eq!(check, expected);
@@ -542,5 +550,22 @@ mod tests {
             let expected = if starting { START_INTERVAL } else { INTERVAL };
             prop_assert_eq!(health.pause(&check, age), expected);
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_chosen_start_interval_replaces_the_early_probes() {
+        let own = HealthCheck {
+            start_period: Duration::from_mins(1),
+            start_interval: Duration::from_secs(7),
+            ..service(&["CMD", "x"])
+        };
+        let check = Check::of(Some(&own), None).expect("a check");
+        let (id, started) = ("a".repeat(64).parse().expect("an ID"), Instant::now());
+        let run = |_| async { Some(probe(0)) };
+        let mut monitor = Monitor::spawn(id, check, started, Health::new(false), run);
+        monitor.hurry();
+
+        monitor.changed().await;
+        assert_eq!(started.elapsed().as_secs(), 7);
     }
 }

@@ -39,6 +39,9 @@ const IDLE_WHILE_LISTENING: Duration = Duration::from_secs(15);
 /// Some servers never stop writing.
 const LIMIT: Duration = Duration::from_hours(1);
 
+/// A program that has written nothing by this time is taken for one that initializes nothing.
+const FIRST_WRITE: Duration = Duration::from_secs(3);
+
 const INTERVAL: Duration = Duration::from_millis(500);
 const MAX_ENTRIES: usize = 5000;
 
@@ -47,6 +50,12 @@ enum Progress {
     Empty,
     Writing,
     Over,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct Scan {
+    progress: Progress,
+    may_initialize: bool,
 }
 
 /// A volume or a host directory.
@@ -137,7 +146,7 @@ impl Place {
 /// The marked places of one task.
 pub(crate) struct FirstStart {
     places: Arc<[Place]>,
-    watcher: Option<(watch::Receiver<Progress>, AbortOnDropHandle<()>)>,
+    watcher: Option<(watch::Receiver<Scan>, AbortOnDropHandle<()>)>,
 }
 
 impl FirstStart {
@@ -173,14 +182,17 @@ impl FirstStart {
             && self
                 .watcher
                 .as_ref()
-                .is_some_and(|(receiver, _)| *receiver.borrow() == Progress::Over)
+                .is_some_and(|(receiver, _)| receiver.borrow().progress == Progress::Over)
         {
             self.watcher = None;
             for place in std::mem::take(&mut self.places).iter() {
                 on_disk(|| place.unmark());
             }
         } else if self.watcher.is_none() && !self.places.is_empty() {
-            let (sender, receiver) = watch::channel(Progress::Writing);
+            let (sender, receiver) = watch::channel(Scan {
+                progress: Progress::Writing,
+                may_initialize: true,
+            });
             let task = tokio::spawn(follow(pid, self.places.clone(), sender));
             self.watcher = Some((receiver, AbortOnDropHandle::new(task)));
         }
@@ -191,7 +203,7 @@ impl FirstStart {
         match self
             .watcher
             .as_ref()
-            .map(|(progress, _)| *progress.borrow())
+            .map(|(scan, _)| scan.borrow().progress)
         {
             Some(Progress::Writing) => true,
             // The first write may have followed the last scan.
@@ -202,6 +214,17 @@ impl FirstStart {
             }),
             Some(Progress::Over) | None => false,
         }
+    }
+
+    /// Returns whether an entrypoint may still be preparing its data. Its health check must not run
+    /// early then: `pg_isready` would find the temporary server, and a check of RabbitMQ would create
+    /// the server's cookie with the wrong owner.
+    pub(crate) fn may_initialize(&self) -> bool {
+        !self.places.is_empty()
+            && self
+                .watcher
+                .iter()
+                .all(|(scan, _)| scan.borrow().may_initialize)
     }
 
     /// Resolves when the progress changes. It is cancel-safe.
@@ -226,7 +249,7 @@ impl FirstStart {
     }
 }
 
-async fn follow(pid: u32, places: Arc<[Place]>, progress: watch::Sender<Progress>) {
+async fn follow(pid: u32, places: Arc<[Place]>, sender: watch::Sender<Scan>) {
     let (began, mut last) = (Instant::now(), (None, Instant::now()));
     loop {
         // While it imports, a database listens only on a Unix socket or on the loopback interface.
@@ -257,12 +280,17 @@ async fn follow(pid: u32, places: Arc<[Place]>, progress: watch::Sender<Progress
             last = (newest, Instant::now());
         }
 
-        let now = match newest {
+        let progress = match newest {
             _ if is_over => Progress::Over,
             Some(_) => Progress::Writing,
             None => Progress::Empty,
         };
-        progress.send_if_modified(|before| std::mem::replace(before, now) != now);
+        let now = Scan {
+            progress,
+            may_initialize: !is_listening
+                && (progress == Progress::Writing || began.elapsed() < FIRST_WRITE),
+        };
+        sender.send_if_modified(|before| std::mem::replace(before, now) != now);
         if is_over {
             return;
         }
@@ -330,7 +358,10 @@ mod tests {
     #[tokio::test(flavor = "multi_thread")]
     async fn a_write_after_the_last_scan_counts_at_once() {
         let volume = tempfile::tempdir().unwrap();
-        let (_sender, receiver) = watch::channel(Progress::Empty);
+        let (_sender, receiver) = watch::channel(Scan {
+            progress: Progress::Empty,
+            may_initialize: false,
+        });
         let first_start = FirstStart {
             places: [Place {
                 directory: volume.path().to_owned(),

@@ -349,7 +349,10 @@ impl Workload for Worker {
     }
 
     fn awaits_health(&self) -> bool {
-        self.needs_probe() && self.readiness() == Readiness::Ready
+        if self.needs_probe() {
+            return self.readiness() == Readiness::Ready;
+        }
+        self.task().extensions.compose && !self.first_start.iter().any(FirstStart::may_initialize)
     }
 
     fn set_health(&mut self, health: &Health) {

@@ -103,6 +103,15 @@ pub(crate) fn runs_once(spec: &ServiceSpec) -> bool {
     spec.runs_when_updated() || (ends && !spec.mode.is_job())
 }
 
+/// Returns whether a task counts as running only after it has answered. The image may have a
+/// health check even if this is `false`.
+pub(crate) fn is_probed(spec: &ServiceSpec) -> bool {
+    let container = spec.task_template.container_spec.iter();
+    let mut checks = container.filter_map(|own| own.healthcheck.as_ref());
+    checks.any(|check| check.test.first().is_some_and(|kind| kind != "NONE"))
+        || options::route_labels(&spec.labels).next().is_some()
+}
+
 /// Returns whether the service has a published port or a route.
 pub(crate) fn accepts_connections(spec: &ServiceSpec) -> bool {
     let mut routes = options::route_labels(&spec.labels);

@@ -109,8 +109,23 @@ pub enum Until {
     Started,
     /// A container has started, and has had some seconds to become ready.
     WarmedUp,
+    /// All tasks run, and have passed their health checks.
+    Healthy,
+    /// They have also kept running for the time in `update_config.monitor`.
     Ready,
     Completed,
+}
+
+impl Until {
+    /// Returns the first point at which other services can use this one. Without a probe, the time
+    /// of its monitor stands in for one.
+    pub(crate) fn usable(service: &ServiceSpec) -> Self {
+        if spec::is_probed(service) {
+            Self::Healthy
+        } else {
+            Self::Ready
+        }
+    }
 }
 
 #[derive(Debug, Clone)]

@@ -171,7 +171,8 @@ impl Proposal {
                     Submitter::new(cx, &self.options),
                     stack,
                     self.options.quiet,
-                ),
+                )
+                .with_tasks(&survey.tasks),
                 begun: 0,
             };
             let result = self.plan.execute(&mut tracker).await;

@@ -62,6 +62,7 @@ fn dependencies(survey: &Survey, service: &Service) -> Vec<String> {
 
 fn restart(survey: &Survey, names: &[String]) -> Result<Plan> {
     let (mut plan, is_named) = (Plan::default(), !names.is_empty());
+    let mut restarted: Vec<&Service> = Vec::new();
     for old in in_order(survey) {
         let (name, short) = (&old.spec.name, survey.stack().short_name(&old.spec.name));
         match restart_obstacle(old, is_named) {
@@ -76,13 +77,18 @@ fn restart(survey: &Survey, names: &[String]) -> Result<Plan> {
                 let mut spec = old.spec.clone();
                 pre_start::restart(&mut spec);
                 let new = Box::new(Submission::new(Some(old), spec));
-                plan.steps.extend([
-                    Step::Edit(new, format!("Restarting {short}")),
-                    Step::Await(name.clone(), Until::Ready),
-                ]);
+                plan.steps.extend(waits_before(survey, old, &restarted));
+                plan.steps
+                    .push(Step::Edit(new, format!("Restarting {short}")));
+                restarted.push(old);
             }
         }
     }
+    plan.steps.extend(
+        restarted
+            .iter()
+            .map(|own| Step::Await(own.spec.name.clone(), Until::Ready)),
+    );
 
     if plan.steps.is_empty() {
         plan.notes
@@ -90,6 +96,31 @@ fn restart(survey: &Survey, names: &[String]) -> Result<Plan> {
         return Err(Error::message(plan.notes.join("\n")));
     }
     Ok(plan)
+}
+
+/// Returns the waits for those of the `restarted` services that `service` may need in order to start.
+fn waits_before(survey: &Survey, service: &Service, restarted: &[&Service]) -> Vec<Step> {
+    let has_data = |own: &Service| mounts(&own.spec).iter().any(holds_data);
+    let (declared, may_migrate) = (
+        dependencies(survey, service),
+        restart_obstacle(service, false).is_some(),
+    );
+
+    // Many projects do not declare that a service needs its database.
+    let needed = restarted.iter().filter(|other| {
+        may_migrate
+            || declared.contains(&other.spec.name)
+            || (has_data(other) && !has_data(service))
+    });
+    let waits = needed.map(|other| {
+        let until = if may_migrate {
+            Until::Ready
+        } else {
+            Until::usable(&other.spec)
+        };
+        Step::Await(other.spec.name.clone(), until)
+    });
+    waits.collect()
 }
 
 /// Returns why a service is not restarted. A possible migration runs again only if it is named.

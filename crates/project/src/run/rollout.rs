@@ -40,8 +40,6 @@ use crate::{
 
 const START_TIMEOUT: Duration = Duration::from_mins(5);
 const STOP_TIMEOUT: Duration = Duration::from_mins(5);
-/// The longest time between [`Until::Started`] and [`Until::WarmedUp`].
-const WARM_UP: Duration = Duration::from_secs(10);
 
 pub struct Rollout<'a> {
     submitter: Submitter<'a>,
@@ -103,6 +101,14 @@ impl<'a> Rollout<'a> {
     /// Takes the stack's current secrets and configs. Those that match the plan need no request.
     pub(crate) fn with_stored(self, stored: &'a [Secret]) -> Self {
         Self { stored, ..self }
+    }
+
+    /// Takes the stack's tasks before the plan. Those that keep running through it are not monitored.
+    pub(crate) fn with_tasks(mut self, tasks: &[Task]) -> Self {
+        if let Some(watch) = &mut self.watch {
+            watch.trust(tasks);
+        }
+        self
     }
 
     /// With `is_repeated`, an earlier attempt may have taken effect.
@@ -442,12 +448,7 @@ impl<'a> Rollout<'a> {
 
     async fn await_service(&mut self, name: &str, until: Until) -> Result<bool> {
         if let Some(watch) = &mut self.watch {
-            let after_start = match until {
-                Until::Started => Some(Duration::ZERO),
-                Until::WarmedUp => Some(WARM_UP),
-                Until::Ready | Until::Completed => None,
-            };
-            return watch.wait(name, after_start).await.map(|()| true);
+            return watch.wait(name, until).await.map(|()| true);
         }
 
         let operation = if until == Until::Completed {
@@ -511,7 +512,7 @@ impl<'a> Rollout<'a> {
             self.submitter.submit(old.as_ref(), &job).await?;
             if let Some(watch) = &mut self.watch {
                 watch.add(&job.name, Operation::Completion);
-                watch.wait(&job.name, None).await?;
+                watch.wait(&job.name, Until::Completed).await?;
             } else if let Some(why) = self.job_failure(&job.name).await? {
                 self.cx.note(format!(
                     "{}: not deployed, because pre_start step {} failed: {why}\nSee its output with: shoal service logs {}",

@@ -393,7 +393,9 @@ impl Transaction<'_> {
         retry(cx, async |_| submitter.renew_credentials(&unchanged).await).await?;
 
         let recorder = Recorder {
-            rollout: Rollout::watched(submitter, self.stack, self.quiet).with_stored(stored),
+            rollout: Rollout::watched(submitter, self.stack, self.quiet)
+                .with_stored(stored)
+                .with_tasks(&before.tasks),
             cx,
             earlier: &before.tasks,
             mask: Mask::of(self.plan, self.planned),

@@ -1,6 +1,6 @@
 //! Waits for several services at once, with one progress line for each.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 use futures_util::{TryStreamExt as _, future::OptionFuture};
 use shoal_api_types::{
@@ -19,7 +19,8 @@ use crate::{
     error::{Error, Result, ServiceFailure},
     model::{
         event::{Channel, ProgressLines},
-        step::Operation,
+        spec,
+        step::{Operation, Until},
     },
     plan::{
         convergence::{Rollout, Status},
@@ -33,6 +34,10 @@ use crate::{
 const LOG_LINES: usize = 20;
 /// The logs are on the task's node, which may be unreachable.
 const LOG_TIMEOUT: Duration = Duration::from_secs(5);
+/// The longest time between [`Until::Started`] and [`Until::WarmedUp`].
+const WARM_UP: Duration = Duration::from_secs(10);
+/// Each level of `depends_on` waits for up to this long after its tasks are ready.
+const POLL: Duration = Duration::from_millis(100);
 
 pub struct Watch<'a> {
     cx: &'a Context,
@@ -40,6 +45,8 @@ pub struct Watch<'a> {
     filters: Filters,
     board: Box<dyn ProgressLines>,
     pending: Vec<Pending>,
+    /// The IDs of the tasks that were running before the first step.
+    trusted: BTreeSet<String>,
 }
 
 struct Pending {
@@ -50,6 +57,7 @@ struct Pending {
     is_settled: bool,
     /// When a container with the service's current spec was first seen to have started.
     started_at: Option<Instant>,
+    is_probed: bool,
 }
 
 /// The state of one service, with its description.
@@ -67,7 +75,15 @@ impl<'a> Watch<'a> {
             filters,
             board: cx.board(Channel::Lines, quiet),
             pending: Vec::new(),
+            trusted: BTreeSet::new(),
         }
+    }
+
+    pub(crate) fn trust(&mut self, tasks: &[Task]) {
+        let running = tasks
+            .iter()
+            .filter(|task| task.status.state == TaskState::Running);
+        self.trusted = running.map(|task| task.id.clone()).collect();
     }
 
     /// Adds a service that was just created, updated or rolled back.
@@ -93,21 +109,24 @@ impl<'a> Watch<'a> {
             rollout: Rollout::new(operation, Instant::now()),
             is_settled,
             started_at: None,
+            is_probed: false,
         });
     }
 
-    /// Returns when the service `name` has succeeded, or `after_start` after the start of its first
-    /// container. Fails as soon as any added service has failed.
-    pub async fn wait(&mut self, name: &str, after_start: Option<Duration>) -> Result {
+    /// Returns when the service `name` has got as far as `until`. Fails as soon as any added service
+    /// has failed. All of them are monitored meanwhile, so their monitors overlap.
+    pub async fn wait(&mut self, name: &str, until: Until) -> Result {
         let is_pending = |watch: &Self| {
             let mut named = watch.pending.iter().filter(|other| other.name == name);
-            named.any(|own| {
-                own.started_at
-                    .zip(after_start)
-                    .is_none_or(|(at, time)| at.elapsed() < time)
-            })
+            named.any(|own| !own.has_reached(until))
         };
-        let result = Wait::unlimited(self.cx)
+        let wait = Wait::unlimited(self.cx);
+        let wait = if until <= Until::Healthy {
+            wait.every(POLL)
+        } else {
+            wait
+        };
+        let result = wait
             .until(async |_| {
                 if is_pending(self) {
                     Box::pin(self.poll()).await?;
@@ -155,6 +174,7 @@ impl<'a> Watch<'a> {
             let Some(service) = services.iter_mut().find(|s| s.spec.name == name) else {
                 continue;
             };
+            pending.is_probed = spec::is_probed(&service.spec);
             if pending.is_settled {
                 service.update_status = None;
             }
@@ -186,7 +206,7 @@ impl<'a> Watch<'a> {
                 service.update_status = None;
             }
             let progress = view(service, &tasks, &active, false)?;
-            match pending.observe(service, &progress, &tasks) {
+            match pending.observe(service, &progress, &tasks, &self.trusted) {
                 Outcome::InProgress(text) => lines.push((name, text)),
                 Outcome::Done(text) => done.push((name, text, copies)),
                 Outcome::Failed(why, task) => {
@@ -225,6 +245,17 @@ impl Drop for Watch<'_> {
 }
 
 impl Pending {
+    /// A service that has got further is no longer pending.
+    fn has_reached(&self, until: Until) -> bool {
+        match until {
+            Until::Started => self.started_at.is_some(),
+            Until::WarmedUp if self.is_probed && self.rollout.has_converged() => true,
+            Until::WarmedUp => self.started_at.is_some_and(|at| at.elapsed() >= WARM_UP),
+            Until::Healthy => self.rollout.has_converged(),
+            Until::Ready | Until::Completed => false,
+        }
+    }
+
     fn was_rolled_back(&self, service: &Service) -> bool {
         self.operation != Operation::Rollback && service.update_state().is_rollback()
     }
@@ -242,7 +273,13 @@ impl Pending {
         }
     }
 
-    fn observe(&mut self, service: &Service, progress: &Progress, tasks: &[Task]) -> Outcome {
+    fn observe(
+        &mut self,
+        service: &Service,
+        progress: &Progress,
+        tasks: &[Task],
+        trusted: &BTreeSet<String>,
+    ) -> Outcome {
         let ended = last_ended(tasks);
         let failed = |why: String| Outcome::Failed(why, ended.cloned().map(Box::new));
         let task_failed =
@@ -268,8 +305,17 @@ impl Pending {
         } else {
             format!("{}/{} ready", progress.converged(), progress.desired)
         };
+        // An update that is still in progress may be that of an interrupted command, with young tasks.
+        let mut running = tasks
+            .iter()
+            .filter(|task| task.desired_state == TaskState::Running);
+        let is_untouched = self.operation == Operation::Rollout
+            && *service.update_state() != UpdateState::Updating
+            && running.all(|task| trusted.contains(&task.id));
         match self.rollout.observe(service, progress, Instant::now()) {
-            Status::Verifying(_) if !self.is_settled || !progress.failures.is_empty() => {
+            Status::Verifying(_)
+                if !(self.is_settled || is_untouched) || !progress.failures.is_empty() =>
+            {
                 Outcome::InProgress(format!("{count}, verifying that the tasks keep running"))
             }
             Status::Verifying(_) => Outcome::Done(count),

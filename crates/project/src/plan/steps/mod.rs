@@ -21,6 +21,7 @@ use crate::{
         step::{Operation, Plan, Reason, Step, Submission, Until},
     },
     text::printable::one_line,
+    translate::one_shot::{may_be_migration, serves},
 };
 
 /// The command whose rules apply.
@@ -126,6 +127,16 @@ impl<'a> Planner<'a> {
         if !self.awaits_conditions {
             return;
         }
+        // A dependency may still fail in its monitor, and the undo would not take this step back.
+        if self.is_irreversible(service) {
+            let young = self
+                .awaited
+                .iter()
+                .filter(|(_, until)| **until == Until::Healthy);
+            for name in young.map(|(name, _)| *name).collect::<Vec<_>>() {
+                self.wait(name, Until::Ready);
+            }
+        }
         for dependency in &service.depends_on {
             if let Some(until) = self.condition(service, dependency) {
                 self.wait(&dependency.service, until);
@@ -141,7 +152,12 @@ impl<'a> Planner<'a> {
 
     /// Returns how far `dependency` must get before `service` is deployed.
     fn condition(&self, service: &DesiredService, dependency: &Dependency) -> Option<Until> {
-        let success = self.success(&dependency.service);
+        let success = match self.success(&dependency.service) {
+            Until::Ready if self.mode == Mode::Project && !self.is_irreversible(service) => {
+                Until::Healthy
+            }
+            success => success,
+        };
         if !needs_only_start(service, dependency) {
             return Some(success);
         }
@@ -155,6 +171,17 @@ impl<'a> Planner<'a> {
             }
             Mode::Project => Some(Until::Started),
         }
+    }
+
+    /// Returns whether deploying the service may migrate data, or convert its own files.
+    fn is_irreversible(&self, service: &DesiredService) -> bool {
+        let spec = &service.spec;
+        let old = self.existing.service(&spec.name);
+        !service.pre_start.is_empty()
+            || self.desired.must_complete(&spec.name)
+            || spec.runs_when_updated()
+            || (may_be_migration(spec) && !serves(spec))
+            || old.is_some_and(|old| old.spec.image() != spec.image() && !written(spec).is_empty())
     }
 
     fn success(&self, name: &str) -> Until {

@@ -153,8 +153,8 @@ fn an_initializer_is_deployed_before_anything_waits_for_the_health_of_its_databa
         stored(&[service("setup", json!({"Labels": {}}))]),
     );
     for (existing, mode, expected) in [
-        (&empty, Mode::Project, "db Started setup Ready app"),
-        (&older, Mode::Project, "db WarmedUp setup Ready app"),
+        (&empty, Mode::Project, "db Started setup Healthy app Ready"),
+        (&older, Mode::Project, "db WarmedUp setup Healthy app Ready"),
         (&empty, Mode::Stack { detach: false }, "db setup Ready app"),
         (&empty, DETACHED, "db setup app"),
     ] {
@@ -165,7 +165,7 @@ fn an_initializer_is_deployed_before_anything_waits_for_the_health_of_its_databa
     desired.services[1].spec.labels.clear();
     assert_eq!(
         outline(&desired, &empty, Mode::Project),
-        "db Ready setup app"
+        "db Healthy setup app Ready"
     );
 }
 
@@ -234,6 +234,7 @@ fn checks_of_chain(change: impl Fn(&mut Vec<Service>)) -> String {
     let words = steps.iter().filter_map(|step| match step {
         Step::Submit(new) => Some(format!("submit {}", new.spec.name)),
         Step::Keep(old) => Some(format!("keep {}", old.spec.name)),
+        Step::Await(name, Until::Healthy) => Some(format!("healthy {name}")),
         Step::Await(name, _) => Some(format!("await {name}")),
         _ => None,
     });
@@ -244,7 +245,7 @@ fn checks_of_chain(change: impl Fn(&mut Vec<Service>)) -> String {
 fn unchanged_services_are_checked_together() {
     assert_eq!(
         checks_of_chain(|_| {}),
-        "keep a, keep b, keep c, await a, await b, await c"
+        "keep a, keep b, keep c, healthy a, healthy b, await a, await b, await c"
     );
 }
 
@@ -252,13 +253,13 @@ fn unchanged_services_are_checked_together() {
 fn unchanged_services_are_checked_after_the_rollouts_before_them() {
     assert_eq!(
         checks_of_chain(|services| drop(services.remove(1))),
-        "keep a, await a, submit b, await b, keep c, await c"
+        "keep a, healthy a, submit b, healthy b, await a, await b, keep c, await c"
     );
 
     let interrupted = || Some(typed(json!({"State": "updating"})));
     assert_eq!(
         checks_of_chain(|services| services[0].update_status = interrupted()),
-        "keep a, await a, keep b, keep c, await b, await c"
+        "keep a, healthy a, keep b, healthy b, await a, keep c, await b, await c"
     );
 }
 
@@ -278,4 +279,35 @@ fn a_secret_that_was_stored_during_a_build_is_replaced() {
     let content = |name| existing.content(DataKind::Secret, name);
     assert_eq!(content("same"), Content::Same("1".to_owned()));
     assert_eq!(content("changed"), Content::Replaced);
+}
+
+#[test]
+fn only_a_migration_waits_for_the_monitors_of_its_dependencies() {
+    let after = |name, fields, dependency: &str| DesiredService {
+        depends_on: vec![Dependency {
+            service: dependency.to_owned(),
+            condition: Condition::Healthy,
+            is_required: true,
+        }],
+        ..service(name, fields)
+    };
+    let desired = Desired {
+        services: vec![
+            service("db", json!({})),
+            after("pool", json!({}), "db"),
+            after("migrate", json!({"Mode": {"GlobalJob": {}}}), "pool"),
+        ],
+        ..Desired::default()
+    };
+
+    let steps = plan(&desired, &Existing::default(), Mode::Project, false).steps;
+    let words = steps.iter().filter_map(|step| match step {
+        Step::Submit(new) => Some(new.spec.name.clone()),
+        Step::Await(name, until) => Some(format!("{name}:{until:?}")),
+        _ => None,
+    });
+    assert_eq!(
+        words.take(6).collect::<Vec<_>>().join(" "),
+        "db db:Healthy pool db:Ready pool:Ready migrate"
+    );
 }

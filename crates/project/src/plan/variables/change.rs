@@ -112,10 +112,10 @@ impl Current {
                 }
                 plan.steps.push(Step::Submit(Box::new(new)));
                 if has_data {
-                    plan.steps.push(wait);
-                } else {
-                    waits.push(wait);
+                    plan.steps
+                        .push(Step::Await(name.clone(), Until::usable(&old.spec)));
                 }
+                waits.push(wait);
             } else if self.history.unfinished.is_some() {
                 waits.extend([Step::Keep(Box::new(old.clone())), wait]);
             }

@@ -23,6 +23,8 @@ use tokio_util::task::AbortOnDropHandle;
 
 /// A task that is not ready within this time fails, unless its health check has a longer start period.
 const TIMEOUT: Duration = Duration::from_mins(5);
+/// The time for a task that keeps [rejecting](NotReady::is_rejection) the probe.
+const REJECTION_TIMEOUT: Duration = Duration::from_secs(20);
 pub(super) const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Most programs need a moment to start, so earlier failures are not reported.
 const REPORT_AFTER: Duration = Duration::from_secs(5);
@@ -126,6 +128,20 @@ pub(super) enum NotReady {
     Io { port: u16, error: io::Error },
 }
 
+impl NotReady {
+    /// Returns whether the program has started, and objects to the request itself. 403 and 404 do not
+    /// count, because web servers send them until their application is in place.
+    fn is_rejection(&self) -> bool {
+        matches!(
+            self,
+            Self::Status {
+                status: 400 | 401 | 405 | 406 | 421 | 426,
+                ..
+            }
+        )
+    }
+}
+
 async fn repeat<F>(
     attempt: impl Fn() -> F,
     start_period: Duration,
@@ -134,11 +150,19 @@ async fn repeat<F>(
     F: Future<Output = Result<(), NotReady>>,
 {
     let (began, timeout) = (Instant::now(), TIMEOUT.max(start_period));
+    let mut rejected_at = None;
     let last = loop {
         let Err(error) = attempt().await else {
             break Readiness::Ready;
         };
         let waited = began.elapsed();
+        rejected_at = error.is_rejection().then(|| rejected_at.unwrap_or(waited));
+        if waited >= start_period && rejected_at.is_some_and(|at| waited >= at + REJECTION_TIMEOUT)
+        {
+            break Readiness::TimedOut(format!(
+                "the task keeps rejecting its readiness probe: {error}"
+            ));
+        }
         if waited >= timeout {
             let minutes = timeout.as_secs() / 60;
             break Readiness::TimedOut(format!(
@@ -265,6 +289,38 @@ mod tests {
                 "the task was not ready within {minutes} minutes: {cause}"
             ));
             assert_eq!(seen, [(5, waiting), (60 * minutes, failed)]);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_lasting_rejection_fails_early_but_a_slow_start_gets_its_time() {
+        // The status until second 60 and after it, the start period, and the end of the wait.
+        for (first, later, start_period, seconds) in [
+            (400, 400, 0, 20),
+            (400, 400, 90, 90),
+            (503, 401, 0, 80),
+            (404, 404, 0, 300),
+        ] {
+            let (sender, readiness) = watch::channel(Readiness::Waiting(String::new()));
+            let began = Instant::now();
+            let attempt = move || {
+                std::future::ready(Err(NotReady::Status {
+                    port: 80,
+                    path: "/up".to_owned(),
+                    status: if began.elapsed().as_secs() < 60 {
+                        first
+                    } else {
+                        later
+                    },
+                }))
+            };
+            repeat(attempt, Duration::from_secs(start_period), sender).await;
+
+            assert!(matches!(*readiness.borrow(), Readiness::TimedOut(_)));
+            assert!(
+                began.elapsed().as_secs().abs_diff(seconds) <= 1,
+                "{first} {later}"
+            );
         }
     }
 }

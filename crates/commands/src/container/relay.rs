@@ -2,7 +2,7 @@
 
 use std::io::{self, IsTerminal};
 
-use futures_util::TryStreamExt;
+use futures_util::{FutureExt as _, TryStreamExt};
 use shoal_api_types::{
     DetachKeys,
     client::{ByteStream, Call, Client, Hijacked, HijackedReader, HijackedWriter},
@@ -11,6 +11,7 @@ use shoal_api_types::{
 use tokio::{
     fs::File,
     io::{AsyncReadExt, AsyncWriteExt},
+    sync::mpsc,
 };
 
 use super::{
@@ -148,10 +149,36 @@ pub(crate) struct Output {
 impl Output {
     /// Writes a whole response body.
     pub(super) async fn copy(mut self, mut body: ByteStream) -> Result {
-        while let Some(chunk) = body.try_next().await? {
-            self.pass(&chunk).await?;
+        const BATCH: usize = 256;
+
+        // An archive has large chunks, and reading ahead would only take memory.
+        if self.frames.is_none() {
+            while let Some(chunk) = body.try_next().await? {
+                self.pass(&chunk).await?;
+            }
+            return self.flush().await;
         }
-        self.flush().await
+
+        // A log has a chunk for each line. Those that arrive during one write share the next one.
+        let (sender, mut receiver) = mpsc::channel(BATCH);
+        let read = async move {
+            while let Some(chunk) = body.try_next().await? {
+                if sender.send(chunk).await.is_err() {
+                    break;
+                }
+            }
+            Ok(())
+        };
+        let write = async move {
+            let mut chunks = Vec::new();
+            while receiver.recv_many(&mut chunks, BATCH).await > 0 {
+                self.pass(&chunks.concat()).await?;
+                chunks.clear();
+            }
+            self.flush().await
+        };
+        // What has arrived before an error is still written.
+        tokio::try_join!(read.map(Ok), write)?.0
     }
 
     pub(crate) fn new(is_framed: bool) -> Result<Self> {

@@ -45,12 +45,8 @@ pub(super) async fn load(api: &Client, frame: &Frame) -> Details {
             .collect();
         let stack = Stack(&location.name);
         let layout = Layout::of(&stack, &specs);
-        let pending = stored.iter().filter(|variable| {
-            specs
-                .iter()
-                .any(|spec| layout.is_pending(spec, &stored, variable))
-        });
-        details.pending_variables = pending.map(|variable| variable.spec.name.clone()).collect();
+        let pending = specs.iter().flat_map(|spec| layout.pending(spec, &stored));
+        details.pending_variables = pending.map(str::to_owned).collect();
         details.variables = stored
             .into_iter()
             .map(|variable| (variable.spec.name, true))

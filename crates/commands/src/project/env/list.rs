@@ -1,5 +1,7 @@
 //! `shoal project env ls`.
 
+use std::collections::BTreeSet;
+
 use clap::Args;
 use shoal_api_types::wire::{ServiceSpec, Variable};
 use shoal_project::{
@@ -70,11 +72,15 @@ pub(super) async fn run(project: &Project<'_>, args: &ListArgs) -> Result {
         .collect();
     specs.sort_by(|a, b| a.name.cmp(&b.name));
     let layout = Layout::of(&stack, &specs);
+    let users: Vec<_> = specs
+        .iter()
+        .map(|spec| User::of(&layout, spec, &stored))
+        .collect();
     let (mut rows, mut is_pending) = (Vec::new(), false);
     for variable in &stored {
-        let users = specs
+        let users = users
             .iter()
-            .filter_map(|spec| user(&layout, spec, &stored, variable));
+            .filter_map(|user| user.describe(&stored, variable));
         let users = users.collect::<Vec<_>>().join(", ");
         is_pending |= users.contains(PENDING);
 
@@ -123,21 +129,34 @@ pub(super) async fn run(project: &Project<'_>, args: &ListArgs) -> Result {
     Ok(())
 }
 
-/// Describes the service if it has the variable, or will get it.
-fn user(
-    layout: &Layout,
-    spec: &ServiceSpec,
-    stored: &[Variable],
-    variable: &Variable,
-) -> Option<String> {
-    let (service, name, uses) = (layout.short_name(spec), &variable.spec.name, Uses::of(spec));
-    if !applies(stored, variable, service) {
-        return None;
+/// A service, with the names of its variables.
+struct User<'a> {
+    service: &'a str,
+    pending: BTreeSet<&'a str>,
+    used: BTreeSet<String>,
+}
+
+impl<'a> User<'a> {
+    fn of(layout: &Layout, spec: &'a ServiceSpec, stored: &'a [Variable]) -> Self {
+        let uses = Uses::of(spec);
+        Self {
+            service: layout.short_name(spec),
+            pending: layout.pending(spec, stored),
+            used: uses
+                .references()
+                .into_iter()
+                .chain(uses.replaced.into_keys())
+                .collect(),
+        }
     }
 
-    if layout.is_pending(spec, stored, variable) {
-        return Some(format!("{service}{PENDING}"));
+    /// Describes the service if it has the variable, or will get it.
+    fn describe(&self, stored: &[Variable], variable: &Variable) -> Option<String> {
+        let (service, name) = (self.service, variable.spec.name.as_str());
+        match applies(stored, variable, service) {
+            true if self.pending.contains(name) => Some(format!("{service}{PENDING}")),
+            true if self.used.contains(name) => Some(service.to_owned()),
+            _ => None,
+        }
     }
-    (uses.replaced.contains_key(name) || uses.references().contains(name))
-        .then(|| service.to_owned())
 }

@@ -262,13 +262,8 @@ impl Layout {
 
         // One variable can replace the placeholder of another.
         let container = spec.container_mut();
-        let is_used = |name: &str| {
-            let placeholder = placeholder(name);
-            container
-                .env
-                .iter()
-                .any(|entry| entry.contains(&placeholder))
-        };
+        let text = container.env.join("\0");
+        let is_used = |name: &str| text.contains(&placeholder(name));
         container.secrets.retain(|file| {
             let name = file.target().strip_prefix(shoal_types::variable::TARGET);
             name.is_none_or(|name| is_used(name) && !names.contains(name))
@@ -359,18 +354,38 @@ impl Layout {
             || (is_new && self.applications.contains(&spec.name))
     }
 
-    /// Returns whether the service gets `variable` only with its next deployment.
-    pub fn is_pending(&self, spec: &ServiceSpec, stored: &[Variable], variable: &Variable) -> bool {
-        if !applies(stored, variable, self.short_name(spec)) {
-            return false;
+    /// Returns the names of the `stored` variables that the service gets only with its next deployment.
+    pub fn pending<'a>(&self, spec: &ServiceSpec, stored: &'a [Variable]) -> BTreeSet<&'a str> {
+        let own = stored
+            .iter()
+            .filter(|own| applies(stored, own, self.short_name(spec)));
+        let (mut pending, mut groups) = (BTreeSet::new(), vec![own.collect::<Vec<_>>()]);
+        // Binding takes time for the whole spec, so a group that changes nothing is tested only once.
+        while let Some(group) = groups.pop() {
+            match group[..] {
+                _ if !self.is_any_pending(spec, stored, &group) => {}
+                [own] => pending.extend([own.spec.name.as_str()]),
+                _ => groups.extend(
+                    group
+                        .chunks(group.len().div_ceil(16).max(1))
+                        .map(<[_]>::to_vec),
+                ),
+            }
         }
+        pending
+    }
 
-        let (name, uses, mut bound) = (&variable.spec.name, Uses::of(spec), spec.clone());
-        let is_fixed = variable.spec.service.is_empty() && uses.fixed.contains_key(name);
-        self.update(&mut bound, Some(spec), stored, &[name.as_str()].into())
-            .is_err()
+    fn is_any_pending(&self, spec: &ServiceSpec, stored: &[Variable], group: &[&Variable]) -> bool {
+        let (uses, mut bound) = (Uses::of(spec), spec.clone());
+        let names = group.iter().map(|own| own.spec.name.as_str()).collect();
+        let is_unapplied = |own: &&Variable| {
+            own.spec.service.is_empty()
+                && uses.fixed.contains_key(&own.spec.name)
+                && !uses.has_applied(&own.spec.name, Some(own))
+        };
+        self.update(&mut bound, Some(spec), stored, &names).is_err()
             || bound.task_template != spec.task_template
-            || (is_fixed && !uses.has_applied(name, Some(variable)))
+            || group.iter().any(is_unapplied)
     }
 }
 
@@ -450,7 +465,7 @@ fn set_entry(spec: &mut ServiceSpec, key: &str, entry: Option<String>) {
 }
 
 fn keep_order<T: Clone + PartialEq>(old: &[T], new: &mut [T]) {
-    if old.len() == new.len() && old.iter().all(|item| new.contains(item)) {
+    if old.len() == new.len() && old != new && old.iter().all(|item| new.contains(item)) {
         new.clone_from_slice(old);
     }
 }

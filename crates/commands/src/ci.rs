@@ -127,11 +127,6 @@ async fn enable(api: &Client, mut args: EnableArgs) -> Result {
 
     let addresses = addresses(&api.endpoint().to_string(), &connected, &access);
     let mut address = addresses.first();
-    if access.managers.len() > 1 {
-        output::note(
-            "Hint: for a job that outlives one server, add the other managers to SHOAL_HOST with commas, or use a name that resolves to all. See: shoal ci status",
-        );
-    }
     if let Some((name, stack, text)) = &created {
         let answers = join_all(addresses.iter().map(|address| answers(address, text))).await;
         match answers.iter().position(|has_answered| *has_answered) {
@@ -146,7 +141,14 @@ async fn enable(api: &Client, mut args: EnableArgs) -> Result {
     }
 
     let address = address.ok_or_else(|| CliError::message("no manager is up"))?;
-    output::line(format!("SHOAL_HOST=tcp://{address}"))?;
+    // The first address may be another name of the connected manager.
+    let others = access.managers.iter().filter(|own| own.addr != connected);
+    let others = others.map(|own| human::host_port(&own.addr, access.port));
+    let all = [address.clone()]
+        .into_iter()
+        .chain(others.filter(|own| own != address));
+    let all: Vec<_> = all.map(|own| format!("tcp://{own}")).collect();
+    output::line(format!("SHOAL_HOST={}", all.join(",")))?;
     created.map_or(Ok(()), |(.., text)| {
         output::line(format!("SHOAL_TOKEN={text}"))
     })

@@ -39,7 +39,7 @@ for name in fonts theme; do
         echo "services: {extra: {image: 'busybox:1', command: sleep 1000, stop_grace_period: 0s}}" >extra.yaml
         git add . && git commit -m Start
         # The submodule's commit is not the newest one.
-        [ $name = fonts ] || { git clone . "$top/work/theme"; git commit --allow-empty -m Later; }
+        [ $name = fonts ] || { git clone . "$OLDPWD/theme"; git commit --allow-empty -m Later; }
     )
 done
 git config -f .gitmodules submodule.theme.path theme

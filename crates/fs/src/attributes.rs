@@ -9,6 +9,9 @@ pub const PAX_PREFIX: &str = "SCHILY.xattr.";
 /// some would extract one of the sparse formats with the wrong content.
 pub const PAX_HOLES: (&str, &[u8]) = ("comment", b"sparse");
 
+/// The start of a global pax comment that names a socket, which no archive can hold.
+pub const PAX_SOCKET: &str = "omitted socket ";
+
 /// Returns whether a copy keeps the attribute `name`. The labels and signatures of security modules
 /// belong to their host, and so do the properties of a file system.
 pub fn is_copied(name: &[u8]) -> bool {
@@ -58,17 +61,24 @@ pub fn pax_time(seconds: i64, nanos: i64) -> Option<Vec<u8>> {
 }
 
 #[cfg(target_os = "linux")]
-pub use linux::{names, read, write_sparse};
+pub use linux::{copy_with_holes, has_holes, names, punch_holes, read, write, write_sparse};
 
 #[cfg(target_os = "linux")]
 mod linux {
-    use std::{fs::File, io, os::unix::fs::FileExt as _, path::Path};
+    use std::{
+        fs::{File, Metadata},
+        io::{self, Read as _},
+        os::unix::fs::{FileExt as _, MetadataExt as _},
+        path::Path,
+    };
 
     use rustix::{buffer::spare_capacity, fs, io::Errno};
 
     /// The maximum size of an attribute list and of an attribute value (xattr(7)).
     const MAX_BYTES: usize = 64 << 10;
     const PAGE_SIZE: usize = 4096;
+    const ZEROS: [u8; PAGE_SIZE] = [0; PAGE_SIZE];
+    const CHUNK_BYTES: u64 = 1 << 20;
 
     /// Returns the sorted names of the attributes that are copied. A symbolic link is not followed.
     pub fn names(path: &Path) -> io::Result<Vec<Vec<u8>>> {
@@ -100,10 +110,62 @@ mod linux {
         Ok(all)
     }
 
+    /// Sets those of `attributes` that are copied. A symbolic link is not followed.
+    pub fn write(path: &Path, attributes: &[(Vec<u8>, Vec<u8>)]) -> io::Result<()> {
+        for (name, value) in attributes.iter().filter(|(name, _)| super::is_copied(name)) {
+            fs::lsetxattr(path, &name[..], value, fs::XattrFlags::empty()).map_err(|errno| {
+                let message = format!("set the attribute {}: {errno}", name.escape_ascii());
+                io::Error::new(errno.kind(), message)
+            })?;
+        }
+        Ok(())
+    }
+
+    pub fn has_holes(file: &Metadata) -> bool {
+        file.is_file() && file.blocks().saturating_mul(512) < file.len()
+    }
+
+    /// Copies into an empty file. If `from` has holes, its pages of zeros become holes.
+    pub fn copy_with_holes(mut from: &File, mut to: &File) -> io::Result<()> {
+        let metadata = from.metadata()?;
+        if !has_holes(&metadata) {
+            return io::copy(&mut from, &mut to).map(drop);
+        }
+        to.set_len(metadata.len())?;
+        for_each_chunk(from, |offset, chunk| write_sparse(to, offset, chunk))
+    }
+
+    /// Turns the pages of zeros in a file into holes. This changes its modification time.
+    pub fn punch_holes(file: &File) -> io::Result<()> {
+        let flags = fs::FallocateFlags::PUNCH_HOLE | fs::FallocateFlags::KEEP_SIZE;
+        for_each_chunk(file, |mut offset, chunk| {
+            let pages: Vec<bool> = chunk.chunks(PAGE_SIZE).map(|page| page == ZEROS).collect();
+            for run in pages.chunk_by(|a, b| a == b) {
+                let length = (run.len() * PAGE_SIZE) as u64;
+                if run[0] {
+                    fs::fallocate(file, flags, offset, length)?;
+                }
+                offset += length;
+            }
+            Ok(())
+        })
+    }
+
+    fn for_each_chunk(
+        file: &File,
+        mut visit: impl FnMut(u64, &[u8]) -> io::Result<()>,
+    ) -> io::Result<()> {
+        let (mut offset, mut chunk) = (0, Vec::new());
+        while file.take(CHUNK_BYTES).read_to_end(&mut chunk)? > 0 {
+            visit(offset, &chunk)?;
+            offset += chunk.len() as u64;
+            chunk.clear();
+        }
+        Ok(())
+    }
+
     /// Writes `data` over a hole at `offset`, but leaves out the pages that have only zeros.
     pub fn write_sparse(file: &File, offset: u64, data: &[u8]) -> io::Result<()> {
-        const ZEROS: [u8; PAGE_SIZE] = [0; PAGE_SIZE];
-
         for (page, offset) in data.chunks(PAGE_SIZE).zip((offset..).step_by(PAGE_SIZE)) {
             if *page != ZEROS[..page.len()] {
                 file.write_all_at(page, offset)?;

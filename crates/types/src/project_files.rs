@@ -11,6 +11,7 @@ pub use crate::labels::HOST_PATHS_LABEL;
 pub use crate::labels::MODES_LABEL;
 pub use crate::labels::PATHS_LABEL;
 use crate::spec::{MountKind, TaskSpec};
+use serde::{Deserialize, Serialize};
 use strum::{EnumString, IntoStaticStr};
 
 /// The label of a volume mount that replaces a path of the project. Its value is that path.
@@ -29,6 +30,14 @@ pub const CONFLICT_STATUS: &str = "conflicting files";
 
 /// No registry can have a name below `.invalid`.
 const PREFIX: &str = "files.invalid/project@";
+
+/// The modification time of a data file, and whether it has holes.
+///
+/// These differ between copies of the same content, which must have the same archive. They are
+/// therefore stored beside it, as a JSON list with one item for each member. A member with `null`
+/// gets the time of its extraction.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FileTime(pub (i64, u32), pub bool);
 
 /// What happens to a file that both a service and a deployment have changed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, IntoStaticStr, EnumString)]

@@ -167,6 +167,8 @@ object! {
         supports_storage: bool = "SupportsStorage" omitempty;
         /// Always true.
         supports_changes: bool = "SupportsChanges" omitempty;
+        /// Whether this manager accepts `times` in `POST /project-files`.
+        accepts_file_times: bool = "AcceptsFileTimes" omitempty;
         /// The replaced secrets that would get the content of an earlier deployment.
         reverted_secrets: Vec<String> = "RevertedSecrets" omitempty;
         groups: Vec<DeployedGroup> = "Groups" omitempty;

@@ -8,23 +8,23 @@ use std::{
     os::{fd::OwnedFd, unix::ffi::OsStrExt as _},
     path::{Path, PathBuf},
     sync::Arc,
-    time::SystemTime,
+    time::{SystemTime, UNIX_EPOCH},
 };
 
 use rustix::{
     fs::{self, AtFlags, FileType, Gid, Mode, OFlags, Stat, Uid},
     io::Errno,
 };
-use shoal_image::archive::TarReader;
+use shoal_image::archive::{Member, TarReader};
 use shoal_types::{
     ContainerId, anonymous,
-    project_files::{MIGRATED_LABEL, Update, image_in},
+    project_files::{FileTime, MIGRATED_LABEL, Update, image_in},
 };
 
 use super::{
     root::{Root, join, kind, names, open, reopen},
     shipped::{REPLICA_FILES, Shipped},
-    unpack::{Rules, unpack},
+    unpack::{Rules, unpack_edited},
 };
 use crate::{
     blueprint::VolumeUse,
@@ -200,7 +200,9 @@ impl ProjectMount {
     fn fill(&self, archive: &Path, home: &Path, files: &str) -> io::Result<()> {
         self.extract(archive, &home.join(files))?;
         if let Some((version, _)) = self.version() {
+            let modified = home.metadata()?.modified()?;
             Shipped::open(home, b"", files)?.record_all(version)?;
+            File::open(home)?.set_modified(modified)?;
         }
         flush(home)
     }
@@ -208,21 +210,34 @@ impl ProjectMount {
     fn extract(&self, archive: &Path, into: &Path) -> io::Result<()> {
         check_limits(BufReader::new(File::open(archive)?))?;
 
+        // Only an archive that is sent once has its own times, but HTTP caches depend on them.
+        let is_timeless = self.volume.anonymous || self.version().is_some();
+        let times: Vec<Option<FileTime>> = match shoal_image::project_times(archive)? {
+            Some(list) => serde_json::from_slice(&list)?,
+            None => Vec::new(),
+        };
+        let (mut times, now) = (times.into_iter(), SystemTime::now());
+        let now = now.duration_since(UNIX_EPOCH).unwrap_or_default();
+        let now = FileTime((now.as_secs().cast_signed(), now.subsec_nanos()), false);
+        let mut set_time = |member: &mut Member| {
+            if is_timeless {
+                FileTime(member.mtime, member.has_holes) = times.next().flatten().unwrap_or(now);
+            }
+        };
+
         let root = Root::new(open(into)?);
         let rules = Rules {
             is_restore: true,
             ..Rules::default()
         };
         let archive = BufReader::new(File::open(archive)?);
-        unpack(&root, Vec::new(), archive, rules).map_err(io::Error::other)?;
+        unpack_edited(&root, Vec::new(), archive, rules, &mut set_time)
+            .map_err(io::Error::other)?;
 
-        if !self.volume.anonymous && self.version().is_none() {
+        if !is_timeless {
             return Ok(());
         }
-        let now = SystemTime::now();
         walk(&root, b"", |found, stat| {
-            // Shipped files have no times in their archive, but HTTP caches depend on them.
-            File::from(reopen(found, OFlags::RDONLY)?).set_modified(now)?;
             let of_owner = (stat.st_mode >> 6) & 0o5;
             if !self.has_access(stat, of_owner) {
                 set_owner(found, self.user)?;

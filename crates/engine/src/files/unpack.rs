@@ -119,6 +119,17 @@ pub(super) fn unpack(
     archive: impl Read,
     rules: Rules,
 ) -> Result<(), UnpackError> {
+    unpack_edited(root, into, archive, rules, &mut |_| {})
+}
+
+/// Like [`unpack`]. `edit` can change each member before it is extracted.
+pub(super) fn unpack_edited(
+    root: &Root,
+    into: RealPath,
+    archive: impl Read,
+    rules: Rules,
+    edit: &mut dyn FnMut(&mut Member),
+) -> Result<(), UnpackError> {
     let mut archive = plain(archive).map_err(TarError::Read)?;
     let mut tar = TarReader::new(&mut archive);
     let mut unpacker = Unpacker {
@@ -129,7 +140,8 @@ pub(super) fn unpack(
         remap: None,
         directories: Vec::new(),
     };
-    while let Some(member) = tar.next()? {
+    while let Some(mut member) = tar.next()? {
+        edit(&mut member);
         let done = unpacker.member(&member, &mut tar);
         done.map_err(|problem| UnpackError::Entry {
             entry: String::from_utf8_lossy(&member.path).into_owned(),

@@ -53,7 +53,7 @@ pub fn pax_records(path: &Path, metadata: &Metadata, is_exact: bool) -> io::Resu
     if is_exact && let Some(time) = attributes::pax_time(metadata.mtime(), metadata.mtime_nsec()) {
         add_pax_record(&mut records, b"mtime", &time);
     }
-    if is_exact && metadata.is_file() && metadata.blocks().saturating_mul(512) < metadata.len() {
+    if is_exact && has_holes(metadata) {
         add_pax_record(&mut records, PAX_HOLES.0.as_bytes(), PAX_HOLES.1);
     }
     // The attributes of macOS have no meaning on Linux.
@@ -67,7 +67,11 @@ pub fn pax_records(path: &Path, metadata: &Metadata, is_exact: bool) -> io::Resu
     Ok(records)
 }
 
+pub fn has_holes(metadata: &Metadata) -> bool {
+    metadata.is_file() && metadata.blocks().saturating_mul(512) < metadata.len()
+}
+
 /// Identifies a file that has several names.
 pub fn shared_inode(metadata: &Metadata) -> Option<(u64, u64)> {
-    (metadata.is_file() && metadata.nlink() > 1).then(|| (metadata.dev(), metadata.ino()))
+    (!metadata.is_dir() && metadata.nlink() > 1).then(|| (metadata.dev(), metadata.ino()))
 }

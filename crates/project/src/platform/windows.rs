@@ -60,6 +60,10 @@ pub fn pax_records(_path: &Path, _metadata: &Metadata, _is_exact: bool) -> io::R
     Ok(Vec::new())
 }
 
+pub fn has_holes(_metadata: &Metadata) -> bool {
+    false
+}
+
 pub fn shared_inode(_metadata: &Metadata) -> Option<(u64, u64)> {
     None
 }

@@ -2,7 +2,7 @@
 
 use std::{
     fs,
-    io::{self, BufWriter},
+    io::{self, BufWriter, Write as _},
 };
 
 use shoal_api_types::client::{Client, Endpoint, Filters};
@@ -109,14 +109,23 @@ pub(crate) async fn read_earlier(
 
 impl Uploads {
     /// Asks the manager which contents it has.
-    pub async fn look_up(self, api: &Client, stack: &Stack<'_>) -> Result<Vec<Upload>> {
-        let lookups = self.0.into_iter().map(async |(path, content)| {
+    pub async fn look_up(
+        self,
+        api: &Client,
+        stack: &Stack<'_>,
+        accepts_times: bool,
+    ) -> Result<Vec<Upload>> {
+        let lookups = self.0.into_iter().map(async |(path, mut content)| {
+            if !accepts_times || content.times.iter().all(Option::is_none) {
+                content.times.clear();
+            }
             let digest = content.digest().map_err(Error::file("read"));
             let digest = digest.map_err(failed_upload(&path))?;
             let id = match api.project_files(stack.0, digest.as_str()).await {
                 Err(error) if error.is_not_found() => None,
                 found => Some(found.map_err(|e| failed_upload(&path)(e.into()))?.id),
             };
+            let id = id.filter(|_| !content.is_first_fill || content.times.is_empty());
 
             Ok(Upload {
                 path,
@@ -175,9 +184,18 @@ impl Content {
     ) -> Result<String> {
         let (reader, writer) = io::pipe().map_err(Error::file("pipe"))?;
         let reader = platform::async_reader(reader).map_err(Error::file("pipe"))?;
+        let (mut store, mut times) = (api.store_project_files(stack, digest.as_str()), Vec::new());
+        if !self.times.is_empty() {
+            times = serde_json::to_vec(&self.times).expect("times are plain data");
+            store = store.query("times", times.len().to_string());
+        }
+
         // If this fails or a file has changed, the manager reports that the digest differs.
-        std::thread::spawn(move || self.write(BufWriter::with_capacity(64 << 10, writer)));
-        let store = api.store_project_files(stack, digest.as_str());
+        std::thread::spawn(move || {
+            let mut writer = BufWriter::with_capacity(64 << 10, writer);
+            writer.write_all(&times)?;
+            self.write(writer)
+        });
         Ok(store.tar(reader).await?.id)
     }
 }

@@ -308,6 +308,11 @@ fn deployments() -> Vec<Operation> {
                 "copy",
                 "An image of files that replaces the body and digest.",
             )
+            .optional::<u64>(
+                "times",
+                "The length of a JSON list that precedes the archive, with `null` or \
+                 `[[SECONDS, NANOSECONDS], HAS_HOLES]` for each member. The digest omits it.",
+            )
             .accepts(TAR)
             .returns(200, json::<wire::Committed>()),
         Operation::new("GET /project-files", "findProjectFiles")

@@ -74,6 +74,7 @@ pub(super) async fn check(
         supports_checks: true,
         supports_storage: true,
         supports_changes: true,
+        accepts_file_times: true,
         traefik_labels: super::route_labels::reads_traefik_labels(&state),
         cdi_devices: devices.into_iter().cloned().collect(),
         ..wire::DeploymentVerdict::default()

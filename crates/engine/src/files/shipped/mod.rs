@@ -436,8 +436,13 @@ impl Shipped {
                 )?))
             }
             Format::Text | Format::Binary | Format::Sqlite => {
-                let mut file = create_unfinished(&parent)?;
-                io::copy(&mut File::from(reopen(&source, OFlags::RDONLY)?), &mut file)?;
+                let file = create_unfinished(&parent)?;
+                let staged = File::from(reopen(&source, OFlags::RDONLY)?);
+                shoal_fs::attributes::copy_with_holes(&staged, &file)?;
+                // A replacement may be older than what a program has derived from the old file.
+                if old.is_none() {
+                    file.set_modified(staged.metadata()?.modified()?)?;
+                }
                 Some(file)
             }
         };

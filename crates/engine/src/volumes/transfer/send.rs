@@ -259,7 +259,7 @@ impl<'a> Sender<'a> {
         self.channel.send(&Update::File {
             name,
             size,
-            is_sparse: before.blocks().saturating_mul(512) < size,
+            is_sparse: shoal_fs::attributes::has_holes(before),
         })?;
         let mut theirs = self.inventory.remove(path).unwrap_or_default();
         let known = self.lookahead.take(before);

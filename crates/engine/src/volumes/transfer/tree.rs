@@ -8,12 +8,10 @@ use std::{
 };
 
 use rustix::{
-    fs::{
-        self, AtFlags, CWD, FallocateFlags, FileType, SeekFrom, Timespec, Timestamps, XattrFlags,
-    },
+    fs::{self, AtFlags, CWD, FallocateFlags, FileType, SeekFrom, Timespec, Timestamps},
     io::Errno,
 };
-use shoal_fs::attributes::{self, is_copied, write_sparse};
+use shoal_fs::attributes::{self, write_sparse};
 
 use super::message::{Attributes, BLOCK_SIZE};
 
@@ -76,14 +74,7 @@ pub(super) fn write_attributes(
     for name in attributes::names(path)? {
         fs::lremovexattr(path, &name[..])?;
     }
-    for (name, value) in &attributes.extended {
-        if is_copied(name) {
-            fs::lsetxattr(path, &name[..], value, XattrFlags::empty()).map_err(|errno| {
-                let message = format!("set the attribute {}: {errno}", name.escape_ascii());
-                io::Error::new(errno.kind(), message)
-            })?;
-        }
-    }
+    attributes::write(path, &attributes.extended)?;
     if kind != FileType::Symlink {
         std::fs::set_permissions(path, Permissions::from_mode(attributes.mode & 0o7777))?;
     }

@@ -1,7 +1,7 @@
 //! Reads a path of the project, and uploads it as an archive.
 
 use std::{
-    collections::{BTreeMap, VecDeque},
+    collections::{BTreeMap, BTreeSet, VecDeque},
     fs::{self, Metadata},
     io::{self, Read as _, Write},
     path::{Path, PathBuf},
@@ -10,14 +10,17 @@ use std::{
 
 use shoal_compose::Loaded;
 use shoal_image_name::digest::{Digest, HashingWriter};
-use shoal_types::{project_files::SINGLE_FILE, selection::Attributes};
+use shoal_types::{
+    project_files::{FileTime, SINGLE_FILE},
+    selection::Attributes,
+};
 use tar::{EntryType, Header};
 
 use super::guess::Local;
 use crate::{
     model::sources::{self, Sources},
     platform,
-    text::human,
+    text::{human, printable::one_line},
     translate::{ignored, migrated::Fingerprint},
 };
 
@@ -187,6 +190,7 @@ struct Entry {
     /// What the header cannot hold. Only data has it, like `inode`.
     pax_records: Vec<u8>,
     inode: Option<(u64, u64)>,
+    time: FileTime,
 }
 
 /// The entries of an archive. A missing path has none.
@@ -196,6 +200,12 @@ pub(crate) struct Content {
     files: usize,
     bytes: u64,
     listed_at: (i64, i64),
+    /// The names of the sockets, pipes and devices, which are left out.
+    omitted: Vec<PathBuf>,
+    /// The time of each entry, if they are [sent beside the archive](Self::add_times).
+    pub(crate) times: Vec<Option<FileTime>>,
+    /// The content fills a new volume, so the times of an earlier upload must not be used.
+    pub(crate) is_first_fill: bool,
 }
 
 impl Content {
@@ -216,6 +226,7 @@ impl Content {
             let failed = |error| ReadError::Io(source.clone(), error);
             let metadata = fs::symlink_metadata(&source).map_err(failed)?;
             let Some(header) = header(&source, &metadata, options) else {
+                content.omitted.push(name);
                 continue;
             };
             if metadata.is_dir() {
@@ -238,12 +249,15 @@ impl Content {
             } else {
                 Default::default()
             };
+            let (seconds, nanos) = platform::file_info(&metadata).modified;
+            let modified = (seconds, u32::try_from(nanos).unwrap_or_default());
             content.entries.push(Entry {
                 source,
                 name,
                 header,
                 pax_records,
                 inode,
+                time: FileTime(modified, platform::has_holes(&metadata)),
             });
 
             if content.bytes > options.max_bytes {
@@ -259,6 +273,46 @@ impl Content {
         }
         content.entries.sort_by(|a, b| a.name.cmp(&b.name));
         Ok(content)
+    }
+
+    /// Sends the times and holes too, except those of the files that Git tracks. Theirs differ in
+    /// each checkout, which would give the same commit another image on another manager.
+    pub(crate) fn add_times(&mut self) {
+        let Some(top) = self.entries.first().map(|top| &top.source) else {
+            return;
+        };
+        let parent = top.parent().filter(|_| !top.is_dir()).unwrap_or(top);
+        let mut listed = String::new();
+        if ignored::git_root(parent).is_some() {
+            let args = ["--literal-pathspecs", "ls-files", "-z", "--"];
+            listed = ignored::git(parent, &[&args[..], &[&top.to_string_lossy()]].concat());
+        }
+
+        let files: Vec<PathBuf> = listed
+            .split_terminator('\0')
+            .map(|name| parent.join(name))
+            .collect();
+        let tracked: BTreeSet<&Path> = files.iter().flat_map(|file| file.ancestors()).collect();
+        let time = |entry: &Entry| (!tracked.contains(&*entry.source)).then_some(entry.time);
+        self.times = self.entries.iter().map(time).collect();
+    }
+
+    /// Describes what a volume that is filled from `path` lacks.
+    pub(crate) fn losses(&self, path: &str) -> Vec<String> {
+        let mut losses = Vec::new();
+        if let Some(first) = self.omitted.iter().min() {
+            let (count, first) = (self.omitted.len(), first.strip_prefix(".").unwrap_or(first));
+            losses.push(format!(
+                "Leave out the sockets, pipes and devices in {path} ({count}, such as {})",
+                one_line(&first.to_string_lossy())
+            ));
+        }
+        if self.times.contains(&None) {
+            losses.push(format!(
+                "Give the files of {path} that Git tracks the time of this deployment, and no holes"
+            ));
+        }
+        losses
     }
 
     pub(crate) fn is_missing(&self) -> bool {

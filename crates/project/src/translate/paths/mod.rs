@@ -132,7 +132,7 @@ fn convert(loaded: &mut Loaded, stack: &Stack<'_>, earlier: &Earlier) -> Uploads
             report.mount_problem(&first.key, &first.target, message);
         }
         let exists = matches!(kind, Kind::Data { volume, .. } if earlier.has_volume(volume));
-        let (content, rule) = match read(source, kind, earlier, &options) {
+        let (mut content, rule) = match read(source, kind, earlier, &options) {
             Ok(content) => (content, rule),
             // A developer's own data may be large or unreadable, and the service does not need it.
             Err(_) if exists && rule.is_some_and(Update::is_data) => (Content::default(), None),
@@ -158,6 +158,13 @@ fn convert(loaded: &mut Loaded, stack: &Stack<'_>, earlier: &Earlier) -> Uploads
         report
             .plan_notes
             .push(plan_line(source, kind, rule, &content, earlier));
+        if options.keeps_attributes && !options.is_sent_once && !earlier.is_checkout {
+            content.add_times();
+        }
+        content.is_first_fill = options.keeps_attributes && !exists;
+        if content.is_first_fill {
+            report.plan_notes.extend(content.losses(&source.path));
+        }
         let is_updated = matches!(kind, Kind::Data { volume, .. } if rules.contains_key(volume));
         if let Some(warning) = warning(source, kind, earlier).filter(|_| !is_updated) {
             report.mount_warning(&first.key, &first.target, &warning);

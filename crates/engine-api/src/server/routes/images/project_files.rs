@@ -47,7 +47,14 @@ pub(crate) async fn store(
 
     let files = identity(&backend, &caller, &query, query.text("digest"))?;
     let images = backend.engine.images();
-    let stored = images.store_project_files(files, reader(body)).await;
+    let times = if query.has("times") {
+        query.text("times").parse().map_err(|_| {
+            ApiError::bad_request("times must be a number of bytes").with_field("times")
+        })?
+    } else {
+        0
+    };
+    let stored = images.store_project_files(files, times, reader(body)).await;
     let id = stored.map_err(|error| ApiError::bad_request(error_chain(&error)))?;
     Ok(Json(wire::Committed { id: id.to_string() }))
 }
@@ -77,7 +84,7 @@ async fn copy(
 
     let files = identity(backend, caller, query, hasher.finish().as_str())?;
     let archive = File::open(&path).await.map_err(unreadable)?;
-    let stored = images.store_project_files(files, archive).await;
+    let stored = images.store_project_files(files, 0, archive).await;
     let id = stored.map_err(|error| ApiError::bad_request(error_chain(&error)))?;
     Ok(Json(wire::Committed { id: id.to_string() }))
 }

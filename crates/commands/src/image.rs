@@ -8,7 +8,7 @@ mod search;
 use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
-use futures_util::TryStreamExt;
+use futures_util::{Stream, TryStreamExt};
 use shoal_api_types::{client::ByteStream, wire::DeleteItem};
 use shoal_image_name::digest::Digest;
 use shoal_project::model::reference::{Reference, parse};
@@ -297,7 +297,7 @@ pub(crate) async fn write_archive(archive: ByteStream, to: Option<&Path>) -> Res
 
 /// Like [`write_archive`]. On Unix, the file gets `mode`, less the umask.
 pub(crate) async fn write_archive_with_mode(
-    mut archive: ByteStream,
+    mut archive: impl Stream<Item = <ByteStream as Stream>::Item> + Unpin,
     to: Option<&Path>,
     mode: u32,
 ) -> Result {
@@ -333,7 +333,7 @@ pub(crate) async fn write_archive_with_mode(
 
 /// Writes an archive to `to`. Errors name the path `shown`.
 async fn write_file(
-    mut archive: ByteStream,
+    mut archive: impl Stream<Item = <ByteStream as Stream>::Item> + Unpin,
     to: &Path,
     shown: &Path,
     mode: u32,

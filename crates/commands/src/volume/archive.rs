@@ -1,14 +1,18 @@
 //! `shoal volume export` and `shoal volume import`.
 
+mod sockets;
+
 use std::{
     io::IsTerminal,
     path::{Path, PathBuf},
 };
 
 use clap::Args;
+use futures_util::TryStreamExt as _;
 use shoal_api_types::client::ClientError;
 use shoal_project::run::volumes::wait_until_reported;
 
+use self::sockets::OmittedSockets;
 use crate::{
     error::{CliError, Result},
     image, output,
@@ -59,7 +63,12 @@ pub(super) async fn export(session: &Session, args: &ExportArgs) -> Result {
         .query("node", args.node.as_deref().unwrap_or_default())
         .await?;
 
+    let mut sockets = OmittedSockets::default();
+    let archive = archive.inspect_ok(|chunk| sockets.scan(chunk));
     let result = image::write_archive_with_mode(archive, args.output.as_deref(), 0o600).await;
+    if let Some(note) = sockets.note().filter(|_| result.is_ok()) {
+        output::note(note);
+    }
     if matches!(result, Err(CliError::Client(ClientError::Lost(_)))) {
         output::note(
             "The export is incomplete. If the volume's node aborted it, the log of that daemon has the reason.",

@@ -13,7 +13,7 @@ use rustix::{
     io::Errno,
 };
 use shoal_fs::attributes::{
-    PAX_HOLES, PAX_PREFIX, add_pax_record, is_copied, pax_attribute, pax_time,
+    PAX_HOLES, PAX_PREFIX, PAX_SOCKET, add_pax_record, is_copied, pax_attribute, pax_time,
 };
 use tar::{EntryType, Header};
 
@@ -177,7 +177,16 @@ impl Packer<'_> {
                     io::empty(),
                 )?;
             }
-            // Tar cannot represent sockets.
+            // Tar cannot represent sockets, so a volume's archive only names them.
+            FileType::Socket if self.form == Form::Volume => {
+                let (mut comment, mut record) = (empty_header(), Vec::new());
+                let text = format!("{PAX_SOCKET}{}", String::from_utf8_lossy(name));
+                add_pax_record(&mut record, b"comment", text.as_bytes());
+                comment.set_entry_type(EntryType::XGlobalHeader);
+                comment.set_path("pax_global_header")?;
+                comment.set_size(record.len() as u64);
+                self.member(&mut comment, &mut &record[..])?;
+            }
             FileType::Socket | FileType::Unknown => {}
             device => {
                 header.set_entry_type(match device {

@@ -27,12 +27,16 @@ with open("sparse", "wb") as file:
     file.truncate(20 << 20)
 os.link("plain", "shared/second-name")
 os.symlink("../nowhere", "link")
+os.link("link", "shared/second-link", follow_symlinks=False)
+os.mknod("socket", stat.S_IFSOCK | 0o660)
+os.link("socket", "shared/second-socket")
 os.mkfifo("pipe")
 os.link("pipe", "shared/second-pipe")
 os.mknod("device", stat.S_IFCHR | 0o600, os.makedev(1, 3))
 
 os.chown("private", 999, 998)
 os.chown("link", 999, 998, follow_symlinks=False)
+os.chown("socket", 999, 998)
 os.chmod("private", 0o600)
 os.chmod("program", 0o4755)
 os.chmod("shared", 0o3775)
@@ -52,3 +56,6 @@ for name, key, value in [
 for name in ["plain", "link", "shared", "."]:
     os.utime(name, ns=(1_600_000_000_123_456_789,) * 2, follow_symlinks=False)
 os.utime("program", ns=(-315_619_200_250_000_000,) * 2)
+# The year 2300, which does not fit into 64 bits of nanoseconds.
+for name in ["private", "layer"]:
+    os.utime(name, (10_413_792_000,) * 2)

@@ -23,6 +23,7 @@ use super::{
     links::{self, Link},
     program::{HOW_TO_UPGRADE, Release, release},
     run::{Call, Output},
+    supplement::{self, Supplement},
     target,
 };
 
@@ -82,7 +83,7 @@ impl Snapshot {
 impl Restic {
     /// Backs up a directory that nothing writes to.
     pub async fn backup(&self, directory: &Path, tags: &Tags) -> Result<Backup, Failure> {
-        let (size, links) = measure(directory).await?;
+        let (size, links, supplement) = measure(directory).await?;
         self.progress.send_modify(|now| now.total_bytes = size.1);
 
         let mut call = backup_call(tags, size)?;
@@ -98,7 +99,35 @@ impl Restic {
         call.args.extend(["--force".to_owned(), DATA.to_owned()]);
         call.data = Some(directory.to_owned());
 
-        self.save(call, tags, size).await
+        let (file, mut saved) = (self.clear_supplement().await?, size);
+        if let Some(content) = supplement.encode() {
+            saved = (size.0 + 1, size.1 + content.len() as u64);
+            let written = tokio::fs::write(file, content).await;
+            written.map_err(|error| local("list the files' attributes", &error))?;
+            call.args.push(supplement::DIRECTORY.to_owned());
+        }
+
+        let backup = self.save(call, tags, saved).await?;
+        Ok(Backup {
+            files: size.0,
+            bytes: size.1,
+            ..backup
+        })
+    }
+
+    /// Returns the host's directory that restic sees as [`supplement::DIRECTORY`].
+    pub(super) fn supplements(&self) -> PathBuf {
+        self.scratch.join("supplement")
+    }
+
+    /// Empties that directory, and returns the path of the supplement in it.
+    async fn clear_supplement(&self) -> Result<PathBuf, Failure> {
+        let directory = self.supplements();
+        // It exists only after an earlier operation, and the creation fails if it remains.
+        let _ = tokio::fs::remove_dir_all(&directory).await;
+        let created = tokio::fs::create_dir(&directory).await;
+        created.map_err(|error| local("create restic's cache", &error))?;
+        Ok(directory.join(supplement::FILE))
     }
 
     /// Backs up `content` as the file `name`, without writing it to a disk, and `blobs` in the
@@ -277,11 +306,13 @@ impl Restic {
         }
         let mut call = Call::reading(&args);
         call.data = Some(directory.to_owned());
+        let supplement = self.clear_supplement().await?;
         self.run(&call).await?;
 
-        let ((files, bytes), links) = measure(directory).await?;
+        let ((files, bytes), links, _) = measure(directory).await?;
         if (files, bytes) == (backup.files, backup.bytes) {
-            return self.repair_links(&backup.id, directory, links).await;
+            self.repair_links(&backup.id, directory, links).await?;
+            return apply_supplement(supplement, directory.to_owned()).await;
         }
         let message = format!(
             "backup {:.8} is incomplete: it has {files} of {} files and {bytes} of {} bytes",
@@ -412,15 +443,28 @@ fn saved_id(output: &Output, (files, bytes): Size) -> Result<String, Failure> {
     )))
 }
 
-async fn measure(directory: &Path) -> Result<(Size, Vec<Link>), Failure> {
+async fn apply_supplement(file: PathBuf, volume: PathBuf) -> Result<(), Failure> {
+    let apply = move || match file.symlink_metadata() {
+        Ok(found) if found.is_file() => supplement::apply(&fs::read(file)?, &volume),
+        _ => Ok(()),
+    };
+    let applied = spawn_blocking(apply).await.map_err(io::Error::other);
+    applied
+        .flatten()
+        .map_err(|error| local("restore the files' attributes", &error))
+}
+
+async fn measure(directory: &Path) -> Result<(Size, Vec<Link>, Supplement), Failure> {
     let top = directory.to_owned();
     let walk = move || -> io::Result<_> {
         let (mut pending, mut links) = (vec![top.clone()], Vec::new());
-        let (mut files, mut bytes) = (0, 0_u64);
+        let (mut files, mut bytes, mut supplement) = (0, 0_u64, Supplement::default());
+        supplement.add(&top, &top, &top.metadata()?)?;
         while let Some(directory) = pending.pop() {
             for entry in fs::read_dir(directory)? {
                 let entry = entry?;
                 let metadata = entry.metadata()?;
+                supplement.add(&top, &entry.path(), &metadata)?;
                 if metadata.is_dir() {
                     pending.push(entry.path());
                 } else if metadata.is_file() {
@@ -431,7 +475,7 @@ async fn measure(directory: &Path) -> Result<(Size, Vec<Link>), Failure> {
                 }
             }
         }
-        Ok(((files, bytes), links))
+        Ok(((files, bytes), links, supplement))
     };
 
     let size = spawn_blocking(walk).await.map_err(io::Error::other);

@@ -13,7 +13,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use rustix::fs::{AtFlags, CWD, Timespec, Timestamps, utimensat};
+use super::supplement::set_modified;
 
 /// Each listing reads the tags of all backups.
 const MAX_TAG_BYTES: usize = 16 << 10;
@@ -62,15 +62,7 @@ impl Link {
         lchown(&path, Some(own.uid()), Some(own.gid()))?;
 
         for (path, before) in [(path, own), (parent, of_parent)] {
-            let time = Timespec {
-                tv_sec: before.mtime(),
-                tv_nsec: before.mtime_nsec(),
-            };
-            let times = Timestamps {
-                last_access: time,
-                last_modification: time,
-            };
-            utimensat(CWD, path, &times, AtFlags::SYMLINK_NOFOLLOW)?;
+            set_modified(&path, (before.mtime(), before.mtime_nsec()))?;
         }
         Ok(())
     }

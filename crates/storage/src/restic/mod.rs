@@ -11,6 +11,7 @@ mod locks;
 mod program;
 mod run;
 mod sandbox;
+mod supplement;
 mod target;
 #[cfg(test)]
 mod tests;

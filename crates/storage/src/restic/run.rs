@@ -29,7 +29,7 @@ use super::{
     cache::CACHE,
     failure::{classify, explain, local, stalled},
     sandbox::Process,
-    target,
+    supplement, target,
 };
 use crate::capabilities::RESTORE_FILES;
 
@@ -216,6 +216,12 @@ impl Restic {
         sandbox.binds.push((self.scratch.clone(), "/scratch", true));
         if let Some(data) = &call.data {
             sandbox.binds.push((data.clone(), DATA, call.is("restore")));
+            let beside = (
+                self.supplements(),
+                supplement::DIRECTORY,
+                call.is("restore"),
+            );
+            sandbox.binds.push(beside);
         }
         sandbox.files.extend([
             ("/password", self.repository.password.0.clone()),

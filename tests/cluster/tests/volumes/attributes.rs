@@ -3,8 +3,8 @@
 use std::{fs, os::unix::fs::MetadataExt as _, path::Path, process::Command};
 
 use cluster_tests::{
-    Cluster, cache,
-    line::{load_busybox, shoal},
+    Cluster, Host, cache,
+    line::{contains_all, load_busybox, shoal, try_shoal},
 };
 
 const COMPOSE: &str = "
@@ -55,6 +55,43 @@ fn assert_same(original: &str, copy: &str, flags: &[&str]) {
     );
 }
 
+/// Returns what a successful command has printed on both streams.
+#[track_caller]
+fn all_output(host: &Host, line: &str) -> String {
+    let output = try_shoal(host, line);
+    assert!(output.status.success(), "{output:?}");
+    output.stdout + &output.stderr
+}
+
+/// Backs up `volume`, and restores it as the volume `restored`.
+fn back_up_and_restore(host: &Host, volume: &str) {
+    let outside = tempfile::tempdir().unwrap();
+    let [target, key] =
+        ["target", "key"].map(|name| format!("{}/{name}", outside.path().display()));
+    fs::create_dir(&target).unwrap();
+    shoal(host, &format!("backup init {target} --recovery-file {key}"));
+    let saved = shoal(host, &format!("backup run {volume}"));
+    let id = saved.split_whitespace().last().unwrap();
+    shoal(
+        host,
+        &format!("volume restore {volume} --from {id} --as restored"),
+    );
+}
+
+#[test]
+fn the_restic_of_a_distribution_keeps_all_attributes_too() {
+    let host = Host::local();
+    load_busybox(&host);
+    let file = host.path("compose.yaml");
+    fs::write(&file, COMPOSE).unwrap();
+    shoal(&host, &format!("deploy -f {file} --yes --no-check"));
+    let data = |name: &str| format!("{}/volumes/{name}/_data", host.data_root());
+    fill(&data("shop_data"));
+
+    back_up_and_restore(&host, "shop_data");
+    assert_same(&data("shop_data"), &data("restored"), &[]);
+}
+
 #[test]
 fn every_copy_of_a_volume_keeps_its_files_and_attributes() {
     let search = std::env::var("PATH").unwrap();
@@ -70,61 +107,67 @@ fn every_copy_of_a_volume_keeps_its_files_and_attributes() {
     let (original, file) = (host.path("seed"), host.path("compose.yaml"));
     fill(&original);
     fs::write(&file, COMPOSE).unwrap();
-    let upload = |name: &str| {
-        let script = "import os, sys; open(sys.argv[1], 'w').write('a'); os.setxattr(sys.argv[1], 'user.type', b'png')";
-        let path = host.path(&format!("uploads/{name}"));
-        output_of(Command::new("/usr/bin/python3").args(["-c", script, &path]));
-    };
-    fs::create_dir(host.path("uploads")).unwrap();
-    upload("first.bin");
+    let uploads = host.path("uploads");
+    fill(&uploads);
 
-    shoal(host, &format!("deploy -f {file} --yes --no-check"));
+    // A fill reports the files that it leaves out. Without a setting, it adds its manifest.
+    let deploy = format!("deploy -f {file} --yes --no-check");
+    contains_all(
+        &all_output(host, &deploy),
+        &[
+            "devices in ./seed (5, such as device)",
+            "devices in ./uploads (5,",
+        ],
+    );
     let names = shoal(host, "volume ls --cluster --quiet");
-    let seeded = names.lines().find(|name| name.contains("seed")).unwrap();
+    let filled = |path| find(names.lines().find(|name| name.contains(path)).unwrap());
+    let reported = ["--no-devices", "--no-specials", "--info=nonreg0"];
+    let updated = [&reported[..], &["--exclude=/.shoal-shipped"]].concat();
+    assert_same(&original, &filled("seed"), &reported);
+    assert_same(&uploads, &filled("uploads"), &updated);
+
+    // A later deployment keeps the attributes of new files. Other times alone are no change.
+    let script = "cp -a sparse new-sparse; cp -a program new-program; touch -d 2001-01-01 new-*";
+    let change = |script| {
+        output_of(
+            Command::new("sh")
+                .args(["-ec", script])
+                .current_dir(&uploads),
+        )
+    };
+    change(script);
+    shoal(host, &deploy);
+    let store = filled("uploads");
     assert_same(
-        &original,
-        &find(seeded),
-        &["--no-devices", "--no-specials", "--info=nonreg0"],
+        &uploads,
+        &store,
+        &[&updated[..], &["--omit-dir-times"]].concat(),
     );
-
-    // Without a setting, each deployment sends the directory's changes.
-    upload("second.bin");
-    shoal(host, &format!("deploy -f {file} --yes --no-check"));
-    let store = find(names.lines().find(|name| name.contains("uploads")).unwrap());
-    let script = "import os, sys; print(*(os.getxattr(own, 'user.type') for own in sys.argv[1:]))";
-    let files = ["first", "second"].map(|name| format!("{store}/{name}.bin"));
-    let types = output_of(
-        Command::new("/usr/bin/python3")
-            .args(["-c", script])
-            .args(files),
+    assert!(
+        fs::metadata(format!("{store}/new-sparse"))
+            .unwrap()
+            .blocks()
+            < 100
     );
-    assert_eq!(types, "b'png' b'png'\n");
+    change("touch plain");
+    contains_all(&all_output(host, &deploy), &["No changes"]);
 
-    let first = find("shop_data");
+    let (first, original) = (find("shop_data"), host.path("original"));
     fill(&first);
+    output_of(Command::new("cp").args(["-a", &first, &original]));
     let archive = host.path("data.tar");
-    shoal(host, &format!("volume export --output {archive} shop_data"));
+    let exported = all_output(host, &format!("volume export --output {archive} shop_data"));
+    contains_all(&exported, &["leaves out the volume's sockets (2, such as"]);
+    output_of(Command::new("tar").args(["-tf", &archive]));
     shoal(host, &format!("volume import --input {archive} imported"));
-    assert_same(&first, &find("imported"), &[]);
-    let original = find("imported");
+    assert_same(&original, &find("imported"), &["--exclude=*socket"]);
 
     shoal(host, &format!("project -f {file} fork copy"));
     assert_same(&original, &find("copy_data"), &[]);
     shoal(host, "project -p copy rm --volumes --yes");
 
-    let outside = tempfile::tempdir().unwrap();
-    let [target, key] =
-        ["target", "key"].map(|name| format!("{}/{name}", outside.path().display()));
-    fs::create_dir(&target).unwrap();
-    shoal(host, &format!("backup init {target} --recovery-file {key}"));
-    let saved = shoal(host, "backup run shop_data");
-    let id = saved.split_whitespace().last().unwrap();
-    shoal(
-        host,
-        &format!("volume restore shop_data --from {id} --as restored"),
-    );
-    // restic restores each name of a pipe as a separate one.
-    assert_same(&original, &find("restored"), &["--exclude=second-pipe"]);
+    back_up_and_restore(host, "shop_data");
+    assert_same(&original, &find("restored"), &[]);
 
     let other = usize::from(first == on(0, "shop_data"));
     shoal(

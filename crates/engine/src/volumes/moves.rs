@@ -17,7 +17,7 @@ use super::{
     Volume, VolumeError,
     incoming::Incoming,
     protected::refuse_busy,
-    transfer::{self, Baseline, Channel, TransferError, Version},
+    transfer::{self, Baseline, Channel, Hasher, TransferError, Version},
 };
 use crate::{engine::Engine, spawn::blocking};
 
@@ -27,6 +27,9 @@ const STAGING_TIMEOUT: Duration = Duration::from_mins(30);
 const IMAGE_MARK: &str = "\0image";
 /// Sent among the labels of a live pass, with the ID of its baseline. An older target ignores it.
 const BASELINE_MARK: &str = "\0baseline";
+/// Sent among the labels, with the key for the digests of blocks. A target of the previous release
+/// would store it as a label in the final pass, so it is then sent only if the live pass used one.
+const KEY_MARK: &str = "\0key";
 
 /// The completed live passes, by volume. Without its entry on both nodes, a final pass compares
 /// every block.
@@ -145,6 +148,9 @@ impl Engine {
                 let is_image = labels.remove(IMAGE_MARK).is_some();
                 let data = self.volumes().stage(copy, is_image)?;
                 let baseline = labels.remove(BASELINE_MARK).and_then(|id| id.parse().ok());
+                if let Some(key) = labels.remove(KEY_MARK).and_then(|key| key.parse().ok()) {
+                    transfer::accept_key(channel, u128::to_be_bytes(key), is_final)?;
+                }
 
                 match received
                     .filter(|live| live.epoch == epoch && Some(live.root) == version_of(&data))
@@ -199,7 +205,14 @@ impl Engine {
         if volume.is_image {
             labels.insert(IMAGE_MARK.to_owned(), String::new());
         }
+        let key: [u8; 16] = rand::random();
+        if !is_final || baseline.is_some_and(Baseline::is_keyed) {
+            labels.insert(KEY_MARK.to_owned(), u128::from_be_bytes(key).to_string());
+        }
         if is_final {
+            if labels.contains_key(KEY_MARK) {
+                channel.hasher = Hasher::keyed(key);
+            }
             channel.send(&labels)?;
             return transfer::send_changes(channel, &volume.mountpoint, baseline, confirm)
                 .map(|()| None);
@@ -208,7 +221,7 @@ impl Engine {
         let id: u64 = rand::random();
         labels.insert(BASELINE_MARK.to_owned(), id.to_string());
         channel.send(&labels)?;
-        transfer::send_baseline(channel, &volume.mountpoint, id).map(Some)
+        transfer::send_baseline(channel, &volume.mountpoint, id, Some(key)).map(Some)
     }
 
     /// Deletes the copy of `epoch` and any staged copy. A copy that a container refers to is kept.

@@ -1,6 +1,6 @@
 //! Makes a directory on another node an exact copy of a local one, sending only the blocks that differ.
 //!
-//! A pass has two halves, so it needs one round trip however many files there are. The receiver first lists the SHA-256 digest of
+//! A pass has two halves, so it needs one round trip however many files there are. The receiver first lists the digest of
 //! every block that it has. The sender then walks its tree depth first, and sends every entry and the blocks whose digests differ.
 //! Modification times are copied, but never used to skip a file.
 //!
@@ -32,5 +32,5 @@ pub(crate) use self::{
     local::{copy, copy_baseline, copy_changes, copy_file},
     lookahead::{Version, version},
     passes::{send, send_baseline, send_changes, send_file},
-    receive::{receive, receive_changes},
+    receive::{accept_key, receive, receive_changes},
 };

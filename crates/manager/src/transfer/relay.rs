@@ -179,8 +179,15 @@ async fn read_data(
 ) -> Result<Option<u32>, Problem> {
     let header = input.read_u32().await?;
     let (kind, length) = VolumeFrame::parse(header).ok_or(Problem::Invalid)?;
-    payload.resize(length, 0);
-    input.read_exact(payload).await?;
+    // Unlike `resize`, this does not fill a block with zeros first.
+    payload.clear();
+    payload.reserve(length);
+    let mut frame = input.take(length as u64);
+    while payload.len() < length {
+        if frame.read_buf(payload).await? == 0 {
+            return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into());
+        }
+    }
 
     match kind {
         VolumeFrame::Data => Ok(Some(header)),

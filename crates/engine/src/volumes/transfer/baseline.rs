@@ -36,6 +36,14 @@ const COARSE_TICK: Duration = Duration::from_secs(2);
 pub(crate) struct Baseline {
     pub(super) id: u64,
     pub(super) root: Sent,
+    pub(super) is_keyed: bool,
+}
+
+impl Baseline {
+    /// Returns whether the receiver has accepted a key for the digests.
+    pub(crate) fn is_keyed(&self) -> bool {
+        self.is_keyed
+    }
 }
 
 #[derive(Debug)]

@@ -34,7 +34,7 @@ pub(crate) fn copy_baseline(
 ) -> Result<Baseline, TransferError> {
     connect(
         cancelled,
-        |near| send_baseline(near, from, 0),
+        |near| send_baseline(near, from, 0, None),
         |far| receive(far, to, false),
     )
 }

@@ -47,6 +47,8 @@ pub(super) enum Inventory {
     /// whether it builds on that pass. If so, it lists the files whose inventory it needs, each as
     /// an optional path, up to `None`.
     Holds(u64),
+    /// Precedes the inventory of a live pass if the receiver uses the key that the sender offered.
+    Keyed,
 }
 
 /// From the sender: its tree, depth first.

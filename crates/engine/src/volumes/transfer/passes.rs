@@ -15,6 +15,7 @@ use super::{
     baseline::{Baseline, Scan, Sent, Trust},
     channel::Channel,
     error::{TransferError, at},
+    hasher::Hasher,
     lookahead::Lookahead,
     message::{Attributes, Inventory, Update},
     send::{Entry, Sender, read_inventory},
@@ -34,23 +35,35 @@ pub(crate) fn send(
 }
 
 /// Runs a live pass on which [`send_changes`] can build, if the receiver names it by `id`.
+/// `offered` is a key that the receiver may [accept](super::accept_key).
 pub(crate) fn send_baseline(
     channel: &mut Channel,
     root: &Path,
     id: u64,
+    offered: Option<[u8; 16]>,
 ) -> Result<Baseline, TransferError> {
     let directory = File::open(root).map_err(at(root))?;
     let trust = Trust::establish(&directory).map_err(at(root))?;
     let version = trust.version(&directory.metadata().map_err(at(root))?);
 
+    channel.flush()?;
+    let first = match (channel.receive()?, offered) {
+        (Inventory::Keyed, Some(key)) => {
+            channel.hasher = Hasher::keyed(key);
+            None
+        }
+        (first, _) => Some(first),
+    };
+    let is_keyed = first.is_none();
+
     let mut sender = Sender::new(channel, root, false);
     sender.trust = Some(trust);
-    sender.inventory = read_inventory(sender.channel, None)?;
+    sender.inventory = read_inventory(sender.channel, first)?;
     let entries = Some(sender.entries(&directory.into(), &[], 0)?);
     sender.finish(|| Ok(()))?;
 
     let root = Sent { version, entries };
-    Ok(Baseline { id, root })
+    Ok(Baseline { id, root, is_keyed })
 }
 
 /// Runs a final pass. It covers only the changes since `baseline`, if the receiver still has that.

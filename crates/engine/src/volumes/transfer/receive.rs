@@ -24,6 +24,7 @@ use shoal_runtime::start_writeback;
 use super::{
     channel::Channel,
     error::{TransferError, at},
+    hasher::Hasher,
     message::{BLOCK_SIZE, Budget, DEPTH_LIMIT, Inventory, Update},
     tree::{next_block, read_block, write_attributes, write_block},
 };
@@ -31,6 +32,19 @@ use crate::files::root::{join, open_below};
 
 /// A transfer leaves this much disk space free, or 5% of a small disk, so that the node's other containers keep working.
 const RESERVED_BYTES: u64 = 256 << 20;
+
+/// Uses the sender's key for the digests. In a live pass, the sender waits to learn that.
+pub(crate) fn accept_key(
+    channel: &mut Channel,
+    key: [u8; 16],
+    is_final: bool,
+) -> Result<(), TransferError> {
+    channel.hasher = Hasher::keyed(key);
+    if is_final {
+        return Ok(());
+    }
+    channel.send(&Inventory::Keyed)
+}
 
 /// Makes the private directory `root` a copy of the sender's, and flushes it. `root` may hold the result of an earlier pass, even
 /// of an interrupted one.

@@ -57,6 +57,7 @@ pub(super) fn read_inventory(
             }
             Inventory::End => return Ok(files.into_iter().collect()),
             Inventory::Holds(_) => return Err(TransferError::Protocol("a misplaced baseline")),
+            Inventory::Keyed => return Err(TransferError::Protocol("a misplaced key")),
         }
     }
 }

@@ -5,6 +5,7 @@
 
 mod backups;
 mod cache;
+mod create;
 mod failure;
 mod links;
 mod locks;
@@ -24,10 +25,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use shoal_types::{
-    object::Sensitive,
-    wire::backup::{Failure, FailureKind, Location, Progress, Repository},
-};
+use shoal_types::wire::backup::{Failure, FailureKind, Location, Progress, Repository};
 use tokio::{sync::watch, time::Instant};
 
 use self::cache::CACHE;
@@ -123,44 +121,6 @@ impl Restic {
 
         *CHECKED.lock() = file;
         Ok(restic)
-    }
-
-    /// Creates the repository unless it exists, and ensures that both passwords open it.
-    pub async fn init(&self, second_password: Option<&Sensitive>) -> Result<(), Failure> {
-        // `init` runs only if the target itself says that there is no repository.
-        let is_new = match self.run(&Call::reading(&["cat", "config"])).await {
-            Ok(_) => false,
-            Err(failure) if failure.kind == FailureKind::Missing => true,
-            Err(failure) => return Err(failure),
-        };
-        if is_new {
-            self.run(&Call::writing(&["init"])).await?;
-        }
-
-        let Some(password) = second_password else {
-            return Ok(());
-        };
-        if !is_new {
-            let mut open = Call::reading(&["cat", "config", "--password-file=/second-password"]);
-            open.second_password = password.clone();
-            match self.run(&open).await {
-                Err(failure) if failure.kind == FailureKind::WrongKey => {}
-                result => return result.map(drop),
-            }
-        }
-
-        // restic 0.14 creates a repository beside the key of an interrupted `init`. Whether the
-        // result opens then depends on the order in which the target lists the two keys.
-        let keys = self.run(&Call::reading(&["list", "keys"])).await?.text;
-        if keys.lines().filter(|id| id.len() == 64).count() > 1 {
-            return Err(failure::explain(&self.repository, failure::STRAY_KEY));
-        }
-
-        CACHE.lock().set_key(&self.repository, &keys);
-
-        let mut add = Call::writing(&["key", "add", "--new-password-file=/second-password"]);
-        add.second_password = password.clone();
-        self.run_locking(&add).await.map(drop)
     }
 
     /// Tests reading and writing: the command creates a lock, and removes it again.

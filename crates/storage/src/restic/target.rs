@@ -23,7 +23,7 @@ pub(super) const DIRECTORY: &str = "/backup-directory";
 const PREPARE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Only restic reads a larger snapshot file.
 const MAX_SNAPSHOT_BYTES: u64 = 1 << 20;
-const SSH_PACKAGE: &str = "openssh-client";
+pub(super) const SSH_PACKAGE: &str = "openssh-client";
 const SSH_SETTINGS: &str = "\
 BatchMode yes
 IdentityFile /ssh-key
@@ -108,7 +108,7 @@ fn escape(text: &str) -> String {
     utf8_percent_encode(text, NON_ALPHANUMERIC).to_string()
 }
 
-fn marker(directory: &str, target: &Target) -> PathBuf {
+pub(super) fn marker(directory: &str, target: &Target) -> PathBuf {
     Path::new(directory).join(format!("shoal-target-{}", target.marker))
 }
 

@@ -6,7 +6,7 @@ use nix::{
     sys::signal::{Signal, kill},
     unistd::Pid,
 };
-use shoal_types::wire::backup::Target;
+use shoal_types::{object::Sensitive, wire::backup::Target};
 use tokio::{io::Sink, time};
 
 use super::*;
@@ -104,4 +104,53 @@ async fn a_backup_fails_if_the_target_loses_or_damages_its_snapshot() {
     fs::remove_file(&file).unwrap();
     let message = read_back().await.unwrap_err().message;
     assert!(message.contains("does not return it"), "{message}");
+}
+
+fn read_keys(directory: &Path) -> Vec<serde_json::Value> {
+    let files = fs::read_dir(directory.join("shop/keys")).unwrap();
+    let read = |file: fs::DirEntry| serde_json::from_slice(&fs::read(file.path()).unwrap());
+    files.map(|file| read(file.unwrap()).unwrap()).collect()
+}
+
+#[tokio::test]
+#[ignore = "needs root"]
+async fn an_interrupted_creation_is_completed_with_cheap_keys() {
+    let [directory, scratch] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let repository = prepared(directory.path()).await;
+    let restic = Restic::open(&repository, scratch.path()).await.unwrap();
+    restic.init(None).await.unwrap();
+    fs::remove_file(directory.path().join("shop/config")).unwrap();
+
+    for _ in 0..2 {
+        restic
+            .init(Some(&Sensitive("second".to_owned())))
+            .await
+            .unwrap();
+    }
+    let costs: Vec<_> = read_keys(directory.path())
+        .iter()
+        .map(|key| key["N"].clone())
+        .collect();
+    assert_eq!(costs, [16, 16]);
+    restic.check(1, 1).await.unwrap();
+}
+
+#[tokio::test]
+#[ignore = "needs root"]
+async fn a_repository_that_restic_has_created_gets_no_file_with_another_master_key() {
+    let [directory, scratch] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let repository = prepared(directory.path()).await;
+    let restic = Restic::open(&repository, scratch.path()).await.unwrap();
+    restic.run(&Call::writing(&["init"])).await.unwrap();
+    let second = Sensitive("second".to_owned());
+    let has_our_key = || read_keys(directory.path()).iter().any(|key| key["N"] == 16);
+
+    restic.init(Some(&second)).await.unwrap();
+    assert_eq!(read_keys(directory.path()).len(), 2);
+    assert!(!has_our_key());
+
+    fs::remove_file(directory.path().join("shop/config")).unwrap();
+    let failure = restic.init(Some(&second)).await.unwrap_err();
+    assert_eq!(failure.kind, FailureKind::Damaged, "{failure}");
+    assert!(!has_our_key());
 }

@@ -8,7 +8,7 @@ use std::{
 };
 
 use cluster_tests::{
-    Host,
+    Cluster, Host, S3, binary,
     line::{contains_all, create, load_busybox, refused, shoal, try_shoal},
     wait_for,
 };
@@ -142,6 +142,36 @@ fn a_restic_that_is_too_old_is_a_problem_of_its_node() {
     wait_for("the problem", status, |text| {
         text.contains("cannot take or restore")
     });
+}
+
+#[test]
+fn a_repository_in_a_bucket_gets_cheap_keys_that_restic_accepts() {
+    let cluster = Cluster::formed(1, 0);
+    let (host, s3) = (
+        cluster.host(0),
+        S3::start(cluster.client(), cluster.client_addr()),
+    );
+    start_service(host, "", "sleep 1000");
+    let mut init = host.in_network(binary());
+    init.arg("--host").arg(host.socket()).envs(S3::CREDENTIALS);
+    let line = init_line(host, &format!("{}/prefix", s3.target()));
+    let output = init.args(line.split_whitespace()).output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+    shoal(host, "backup run data");
+
+    assert_cheap_keys(&s3.bucket().join("prefix/volumes/data"));
+    let mut check = s3.restic("prefix/volumes/data", &recovery_key(host));
+    let output = check.args(["check", "--read-data"]).output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+}
+
+/// Asserts that Shoal has written both keys of a repository. Those of restic make each run slow.
+#[track_caller]
+pub(super) fn assert_cheap_keys(repository: &Path) {
+    assert_eq!(
+        sh(repository, "grep -ho '.N.:[0-9]*' keys/*"),
+        "\"N\":16\n".repeat(2)
+    );
 }
 
 /// Starts the service `db`, and writes the file `rows` into its volume `data`.

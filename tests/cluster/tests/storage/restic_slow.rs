@@ -14,8 +14,8 @@ use cluster_tests::{
 };
 
 use super::restic::{
-    IDLE, damage, data, init_directory, init_line, recovery_key, restore_alone, sh, start_service,
-    wait_for_cleanup,
+    IDLE, assert_cheap_keys, damage, data, init_directory, init_line, recovery_key, restore_alone,
+    sh, start_service, wait_for_cleanup,
 };
 
 /// sshd needs a user and a directory that the machine may lack.
@@ -91,6 +91,7 @@ fn a_backup_fails_if_the_host_key_of_the_sftp_server_has_changed() {
     );
 
     assert_backup_works(&host);
+    assert_cheap_keys(&host.dir().join("target/volumes/data"));
     shoal(&host, "backup verify data");
 
     drop(server);
@@ -114,7 +115,8 @@ fn backups_can_be_stored_on_an_append_only_server() {
         start_service(&host, "", IDLE);
         let script = format!(
             "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=rest \
-             -addext subjectAltName=IP:127.0.0.1 -keyout tls.key -out tls.crt; mkdir target; \
+             -addext subjectAltName=IP:127.0.0.1 -addext basicConstraints=CA:FALSE \
+             -keyout tls.key -out tls.crt; mkdir target; \
              exec \"$CACHE/backups/bin/rclone\" serve restic --config '' --append-only target \
              --addr 127.0.0.1:2222 --cert tls.crt --key tls.key --user me --pass '{REST_PASSWORD}'"
         );
@@ -141,6 +143,9 @@ fn backups_can_be_stored_on_an_append_only_server() {
             "mkdir target/volumes; ln -s ../volumes-data target/volumes/data",
         );
         assert_backup_works(&host);
+
+        let keys = host.dir().join("target/volumes-data");
+        assert_cheap_keys(&keys);
 
         refused(&try_shoal(&host, "backup rm --all --force data"), "403");
         assert_backup_works(&host);

@@ -69,7 +69,8 @@ const RULES: &[Rule] = &[
             "commands/src/migrate/source/cutover.rs",
             "commands/src/migrate/trial.rs",
             "runtime/src/child/external_runtime.rs",
-            // Those of firewalld, and the standard library's panics.
+            // Those of OpenSSH and firewalld, and the standard library's panics.
+            "commands/src/remote/ssh.rs",
             "network/src/host/firewalld.rs",
             "daemon/src/panics.rs",
             // These look for an ID or a character, not for a wording.

@@ -3,6 +3,7 @@
 pub(crate) mod address;
 pub(crate) mod dialer;
 pub(crate) mod managers;
+mod race;
 mod search;
 pub(crate) mod ssh;
 mod store;

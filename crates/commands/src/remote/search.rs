@@ -9,13 +9,15 @@ use std::{
     },
 };
 
+use futures_util::future::BoxFuture;
 use shoal_api_types::wire::{LocalNodeState, SwarmInfo};
 use shoal_project::text::shell::quote;
 
 use super::{
     address::SshAddress,
     dialer::{Selected, identify},
-    managers::{Known, logins_of, managers_of},
+    managers::{Known, Login, logins_of, managers_of},
+    race::Race,
     ssh::Ssh,
 };
 use crate::{
@@ -55,16 +57,27 @@ impl Search {
         let mut queue = VecDeque::from(known.logins(&configured));
         let (mut tried, mut errors, mut found) = (Vec::new(), Vec::new(), None);
         let (mut reported, mut foreign) = (Vec::new(), None);
+        let mut race = Race::new(
+            |address| attempt(host, address, false),
+            |answer| answer.as_ref().is_ok_and(|(_, swarm)| known.accepts(swarm)),
+        );
+        // If the preferred server failed last time, it gets no head start.
+        let first = queue.front().map(|login| login.address.clone());
+        if let Some((first, last)) = first.zip(known.last.parse().ok()).filter(|(a, b)| a != b) {
+            race.start(&first);
+            race.start(&last);
+        }
+
         while let Some(login) = queue.pop_front() {
-            let address = login.address;
+            let address = login.address.clone();
             if tried.contains(&address) || tried.len() == MAX_ATTEMPTS {
                 continue;
             }
             tried.push(address.clone());
 
-            let mut ssh = host.for_address(address.clone());
-            ssh.is_interactive &= !login.is_guess;
-            let (selected, swarm) = match identify(Arc::new(ssh)).await {
+            let others = queue.iter().map(|other| other.address.clone());
+            let others: Vec<_> = others.take(MAX_ATTEMPTS).collect();
+            let (selected, swarm) = match take_turn(&mut race, host, &login, &others).await {
                 Ok(answer) => answer,
                 Err(error) => {
                     errors.push(error);
@@ -138,6 +151,39 @@ impl Search {
         }
         CliError::message(text)
     }
+}
+
+type Answer = Result<(Selected, SwarmInfo)>;
+
+fn attempt(host: &Ssh, address: &SshAddress, may_prompt: bool) -> BoxFuture<'static, Answer> {
+    let mut ssh = host.for_address(address.clone());
+    ssh.is_interactive &= may_prompt;
+    Box::pin(identify(Arc::new(ssh)))
+}
+
+async fn take_turn(
+    race: &mut Race<'_, SshAddress, Answer>,
+    host: &Ssh,
+    login: &Login,
+    others: &[SshAddress],
+) -> Answer {
+    let address = &login.address;
+    let may_prompt = host.is_interactive && !login.is_guess && Ssh::can_prompt();
+    let silent = || {
+        let message = format!("failed to connect to {address}: it has not answered in time");
+        Err(CliError::message(message))
+    };
+
+    if !may_prompt || race.has_started(address) {
+        match race.answer(address, None, others).await {
+            Some(Err(error)) if may_prompt && Ssh::needs_prompt(&error) => {}
+            answer => return answer.unwrap_or_else(silent),
+        }
+    }
+    let prompting = Some(attempt(host, address, true));
+    race.answer(address, prompting, others)
+        .await
+        .unwrap_or_else(silent)
 }
 
 fn describe(swarm: &SwarmInfo) -> &'static str {

@@ -131,6 +131,19 @@ impl Ssh {
         CliError::message(format!("failed to connect to {}: {reason}", self.address))
     }
 
+    /// Returns whether `ssh` has a way to ask the user. It does not use its standard streams for that.
+    pub(super) fn can_prompt() -> bool {
+        cfg!(windows)
+            || std::env::var_os("SSH_ASKPASS").is_some()
+            || std::fs::File::open("/dev/tty").is_ok()
+    }
+
+    /// Returns whether a login that was not allowed to prompt may succeed with a prompt.
+    pub(super) fn needs_prompt(failure: &CliError) -> bool {
+        let message = failure.to_string();
+        message.contains("Permission denied") || message.contains("Host key verification failed")
+    }
+
     /// Returns when the shared connection was opened, if it is open.
     pub(super) fn opened_at(&self) -> Option<SystemTime> {
         self.control.as_ref()?.metadata().ok()?.modified().ok()

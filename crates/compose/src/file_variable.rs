@@ -12,14 +12,17 @@ use crate::{
 
 const SEPARATOR: &str = if cfg!(windows) { ";" } else { ":" };
 
-/// Sets the files of `sources` from the variable, and returns whether it did. `here` is the
-/// working directory, and `default` is its own Compose file.
-pub(super) fn apply(
-    sources: &mut Sources,
-    here: &Path,
-    default: Option<&str>,
-    notify: &dyn Fn(String),
-) -> Result<bool> {
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Effect {
+    None,
+    Selected,
+    /// The default file was kept, and the text asks the user to choose.
+    Ambiguous(String),
+}
+
+/// Sets the files of `sources` from the variable. `here` is the working directory, and `default` is
+/// its own Compose file.
+pub(super) fn apply(sources: &mut Sources, here: &Path, default: Option<&str>) -> Result<Effect> {
     // Loading the project reads the env files again, and reports their errors.
     let environment = Environment::read(&sources.env_file, here, &mut Report::default());
     let separator = environment
@@ -33,10 +36,10 @@ pub(super) fn apply(
         .collect();
 
     let Some(first) = files.first() else {
-        return Ok(false);
+        return Ok(Effect::None);
     };
 
-    // The variable often adds development settings, which must not reach production.
+    // The variable adds the settings of development about as often as those of production.
     if let Some(default) = default {
         if files != [here.join(default)] {
             let flags: Vec<_> = files
@@ -56,12 +59,12 @@ pub(super) fn apply(
                     flags.join(" ")
                 )));
             }
-            notify(format!(
-                "WARNING: COMPOSE_FILE is ignored, because {default} exists. To use its files, pass {}",
+            return Ok(Effect::Ambiguous(format!(
+                "COMPOSE_FILE selects other files than {default}, which may be meant for development. To deploy them, pass {}. Otherwise pass --file {default}",
                 flags.join(" ")
-            ));
+            )));
         }
-        return Ok(false);
+        return Ok(Effect::None);
     }
     if let Some(missing) = files.iter().find(|file| !file.is_file()) {
         return Err(LoadError::message(format!(
@@ -84,7 +87,7 @@ pub(super) fn apply(
         .iter()
         .map(|file| file.display().to_string())
         .collect();
-    Ok(true)
+    Ok(Effect::Selected)
 }
 
 #[cfg(test)]
@@ -109,7 +112,7 @@ mod tests {
         }
 
         let mut sources = Sources::of(&root.path().join("compose.yaml"));
-        apply(&mut sources, root.path(), default, &drop)?;
+        apply(&mut sources, root.path(), default)?;
         let services = load_project(&sources, Some("s"))?.project.services.0;
         Ok(services
             .into_values()

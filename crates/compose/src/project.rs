@@ -3,7 +3,10 @@
 use std::path::Path;
 
 use super::{
-    Loaded, PROJECT_NAME, Sources, default_file, environment::Environment, interpolate::Expansion,
+    Loaded, PROJECT_NAME, Sources, default_file,
+    environment::Environment,
+    file_variable::{self, Effect},
+    interpolate::Expansion,
     node::Node,
 };
 use crate::error::{LoadError, Result};
@@ -21,10 +24,11 @@ pub fn load_with_notices(
 ) -> Result<Loaded> {
     let mut sources = sources.clone();
     sources.is_project = true;
-    if sources.compose_file.is_empty()
-        && super::file_variable::apply(&mut sources, Path::new(""), default_file(), notify)?
-        && !sources.is_quiet
-    {
+    let mut effect = Effect::None;
+    if sources.compose_file.is_empty() {
+        effect = file_variable::apply(&mut sources, Path::new(""), default_file())?;
+    }
+    if effect == Effect::Selected && !sources.is_quiet {
         notify(format!(
             "COMPOSE_FILE selects {}",
             sources.compose_file.join(", ")
@@ -55,6 +59,9 @@ pub fn load_with_notices(
     let mut loaded = load_named(&sources, name)?;
     super::environments::separation::check(&sources, &mut loaded)?;
     loaded.report.ignored_override = ignored_override;
+    if let Effect::Ambiguous(question) = effect {
+        loaded.report.ambiguous_files = Some(question);
+    }
     Ok(loaded)
 }
 

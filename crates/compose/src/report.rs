@@ -90,6 +90,9 @@ pub struct Report {
     pub standing_notes: Vec<String>,
     /// The notice about an override file that is not loaded.
     pub ignored_override: Option<String>,
+    /// The error for a deployment if `COMPOSE_FILE` and the default file differ. Other commands only
+    /// need the project's name, on which both agree.
+    pub ambiguous_files: Option<String>,
     /// Fields that were removed because they could not be parsed.
     unparsed: Vec<Vec<String>>,
 }

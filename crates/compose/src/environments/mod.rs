@@ -122,7 +122,8 @@ impl Outline {
     pub fn read(given: &Sources) -> Result<Self> {
         let mut found = given.clone();
         if found.compose_file.is_empty()
-            && !file_variable::apply(&mut found, Path::new(""), default_file(), &drop)?
+            && file_variable::apply(&mut found, Path::new(""), default_file())?
+                != file_variable::Effect::Selected
         {
             found.compose_file.extend(default_file().map(str::to_owned));
         }

@@ -132,6 +132,9 @@ async fn from_files(
         expiry,
     } = start;
     let name = loaded.name.clone();
+    if let Some(question) = loaded.report.ambiguous_files.take() {
+        return Err(Error::message(question));
+    }
     check_new_name(&name)?;
     let expiry = expiry?;
     // The decision checks this too, but only after the builds.

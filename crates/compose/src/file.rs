@@ -456,10 +456,12 @@ impl File<'_> {
             Some(_) if files.is_empty() => Environment::default(),
             _ => self.environment.read_included(&files, &directory, report),
         };
-        let found = &mut report.variables;
-        found
-            .included
-            .extend(found.sources.difference(&known).cloned());
+        let own_files: Vec<_> = report
+            .variables
+            .sources
+            .difference(&known)
+            .cloned()
+            .collect();
         // The including project's variables take precedence.
         environment.override_with(self.environment);
 
@@ -475,6 +477,10 @@ impl File<'_> {
             if build.context.is_empty() && *build != Build::default() {
                 build.context = directory.to_string_lossy().into_owned();
             }
+        }
+        for path in own_files {
+            let services = all.services.0.keys().map(|name| name.replace('.', "-"));
+            report.variables.included.insert(path, services.collect());
         }
         let scope = Arc::new(environment);
         for name in all.services.0.keys() {

@@ -56,8 +56,8 @@ pub struct Findings {
     pub empty: BTreeSet<String>,
     /// The absolute paths of the env files that fill `${KEY}`.
     pub sources: BTreeSet<PathBuf>,
-    /// The [`Self::sources`] that do so only for an included project.
-    pub included: BTreeSet<PathBuf>,
+    /// The [`Self::sources`] that do so only for an included project, each with its services.
+    pub included: BTreeMap<PathBuf, BTreeSet<String>>,
     /// The service, if it is known, the variable and the key.
     fixed: BTreeSet<(String, String, String)>,
 }
@@ -237,8 +237,8 @@ impl Findings {
     /// Returns whether the env file `name` fills `${KEY}` for the whole project. Its variables are
     /// then stored for all services, so this must not hold for the file of an included project.
     pub fn is_source(&self, name: &str) -> bool {
-        let mut own = self.sources.difference(&self.included);
-        own.any(|path| path.ends_with(name))
+        let mut all = self.sources.iter();
+        all.any(|path| path.ends_with(name) && !self.included.contains_key(path))
     }
 
     /// Records the variables in the `text` of a label file. `service` is empty if it is unknown.

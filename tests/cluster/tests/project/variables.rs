@@ -95,6 +95,73 @@ fn an_included_project_and_the_main_one_keep_their_own_stored_values() {
 }
 
 #[test]
+fn the_variables_of_an_included_project_are_not_stored_for_the_main_one() {
+    let host = &Host::local();
+    load_busybox(host);
+    let service = "{image: 'busybox:1', command: sleep 1000, restart: always, stop_grace_period: 0s, \
+                   deploy: {update_config: {monitor: 100ms}}, environment: {PW: '${PW:-main}'}}";
+    let file = host.path("compose.yaml");
+    fs::create_dir(host.path("wiki")).unwrap();
+    let main = format!("{{name: shop, include: [wiki/a.yaml], services: {{web: {service}}}}}");
+    fs::write(&file, main).unwrap();
+    fs::write(
+        host.path("wiki/a.yaml"),
+        format!("services: {{wiki: {service}}}"),
+    )
+    .unwrap();
+    fs::write(host.path("wiki/.env"), "PW=wiki").unwrap();
+    run(host, "deploy --yes --no-check");
+
+    let import = format!("env set --from-file {}", host.path("wiki/.env"));
+    let output = try_shoal(host, &format!("project -f {file} {import}"));
+    cluster_tests::line::refused(&output, "pass --service wiki");
+    run(host, &format!("project {import} --service wiki"));
+
+    fs::remove_file(host.path("wiki/.env")).unwrap();
+    run(host, "deploy --yes --no-check");
+    for (service, own) in [("web", "PW=main\n"), ("wiki", "PW=wiki\n")] {
+        contains_all(&run(host, &format!("project exec {service} env")), &[own]);
+    }
+}
+
+#[test]
+fn a_deployment_does_not_guess_whether_compose_file_applies() {
+    let host = &Host::local();
+    load_busybox(host);
+    for (name, text) in [
+        (
+            "compose.yaml",
+            "{name: shop, services: {web: {image: 'busybox:1'}}}",
+        ),
+        ("live.yaml", "services: {worker: {image: 'busybox:1'}}"),
+        (".env", "COMPOSE_FILE=compose.yaml:live.yaml"),
+    ] {
+        fs::write(host.path(name), text).unwrap();
+    }
+    let plan = |flags: &[&str]| {
+        let mut command = host.in_network(cluster_tests::binary());
+        command
+            .current_dir(host.dir())
+            .env("SHOAL_HOST", host.socket());
+        command
+            .args(["deploy", "--plan"])
+            .args(flags)
+            .output()
+            .unwrap()
+    };
+
+    let refusal = plan(&[]);
+    assert!(!refusal.status.success(), "{refusal:?}");
+    let fixes = [
+        "--file compose.yaml --file live.yaml",
+        "pass --file compose.yaml\n",
+    ];
+    contains_all(&String::from_utf8_lossy(&refusal.stderr), &fixes);
+    let chosen = plan(&["--file", "compose.yaml"]);
+    contains_all(&String::from_utf8_lossy(&chosen.stdout), &["web"]);
+}
+
+#[test]
 fn stored_variables_replace_the_env_file_and_stay_hidden() {
     let host = &Host::local();
     load_busybox(host);

@@ -9,7 +9,7 @@ use clap::Args;
 use shoal_api_types::wire::{Variable, VariableChange, VariableSpec};
 use shoal_project::{
     model::variables::{DEFAULT_FILE, Uses},
-    plan::variables::set::{check_new_name, entered},
+    plan::variables::set::{check_included, check_new_name, entered},
 };
 use shoal_types::variable::MAX_VARIABLES;
 use shoal_types::{object::Sensitive, variable::MAX_VALUE};
@@ -142,16 +142,26 @@ fn ask(name: &str) -> Result<String> {
 pub(super) fn local_uses(
     project: &Project<'_>,
     given: &mut [VariableChange],
-) -> BTreeMap<String, Uses> {
+    is_for_all: bool,
+) -> Result<BTreeMap<String, Uses>> {
     let assumed = |change: &VariableChange| Variable {
         spec: change.spec.clone(),
         ..Variable::default()
     };
     let Ok(loaded) = project.load(&project.name, given.iter().map(assumed).collect()) else {
-        return BTreeMap::new();
+        return Ok(BTreeMap::new());
     };
 
-    let uses = loaded.report.variables.uses;
+    let (uses, included) = (
+        loaded.report.variables.uses,
+        loaded.report.variables.included,
+    );
+    let imported = given
+        .iter()
+        .find_map(|change| std::fs::canonicalize(&change.spec.file).ok());
+    let mut included = included.iter();
+    let own = included.find(|(path, _)| imported.is_some() && path.canonicalize().ok() == imported);
+
     let names = uses
         .values()
         .flat_map(|uses| &uses.env_files)
@@ -168,5 +178,9 @@ pub(super) fn local_uses(
             (*name).clone_into(file);
         }
     }
-    uses
+
+    if let Some((_, own)) = own.filter(|_| is_for_all) {
+        check_included(own, given, &uses)?;
+    }
+    Ok(uses)
 }

@@ -12,7 +12,10 @@ use shoal_types::variable::{MAX_NAME, is_name};
 use super::recipients::{NO_FILE, Recipients};
 use crate::{
     error::{Error, Result},
-    model::{stack::Stack, variables::leftover_note},
+    model::{
+        stack::Stack,
+        variables::{DEFAULT_FILE, is_service_file, leftover_note},
+    },
 };
 
 /// The keys whose values every plan shows, and that hold no passwords.
@@ -71,6 +74,32 @@ pub fn changes(
         }
     }
     Ok((changes, notes))
+}
+
+/// Refuses to store an included project's env file for the whole project, if other services than
+/// its `own` would get a value of it. A file that services list in `env_file` goes only to them.
+pub fn check_included(
+    own: &BTreeSet<String>,
+    given: &[VariableChange],
+    uses: &BTreeMap<String, Uses>,
+) -> Result {
+    let imported = given.iter().map(|change| &change.spec);
+    for new in imported.filter(|new| !new.overrides && !is_service_file(&new.file, uses.values())) {
+        let mut others = uses.iter().filter(|(service, _)| !own.contains(*service));
+        let gets_it = |uses: &Uses| {
+            uses.references().contains(&new.name) || uses.position(DEFAULT_FILE).is_some()
+        };
+        if let Some((other, _)) = others.find(|(_, uses)| gets_it(uses)) {
+            let flags: Vec<_> = own.iter().map(|own| format!("--service {own}")).collect();
+            return Err(Error::message(format!(
+                "{} belongs to an included project, but {other} would get its {} too. To store it for that project, pass {}",
+                new.file,
+                new.name,
+                flags.join(" ")
+            )));
+        }
+    }
+    Ok(())
 }
 
 /// Makes a variable plain if plans show its value anyway. Returns a note for the user.

@@ -101,7 +101,7 @@ pub(crate) fn leftovers(loaded: &mut Loaded, stored: &[Variable]) {
                 services.any(|service| service.environment.0.contains_key(&variable.name))
                     || (found
                         .included
-                        .iter()
+                        .keys()
                         .any(|path| path.ends_with(&variable.file))
                         && found
                             .uses

@@ -3,6 +3,8 @@
 pub mod text;
 pub mod uses;
 
+use std::collections::BTreeMap;
+
 use shoal_api_types::wire::Variable;
 use shoal_types::variable::placeholder;
 
@@ -16,6 +18,17 @@ pub fn find<'a>(stored: &'a [Variable], service: &str, name: &str) -> Option<&'a
             .find(|v| v.spec.name == name && v.spec.service == scope)
     };
     of(service).or_else(|| of(""))
+}
+
+/// Returns what [`find`] returns for each name. It takes as long as a few such calls.
+pub fn applying<'a>(stored: &'a [Variable], service: &str) -> BTreeMap<&'a str, &'a Variable> {
+    let mut all = BTreeMap::new();
+    for scope in [service, ""] {
+        for variable in stored.iter().filter(|own| own.spec.service == scope) {
+            all.entry(variable.spec.name.as_str()).or_insert(variable);
+        }
+    }
+    all
 }
 
 /// Returns the text that stands for the value in a spec. A plain variable that the shell overrides

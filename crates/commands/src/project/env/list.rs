@@ -1,13 +1,13 @@
 //! `shoal project env ls`.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use clap::Args;
 use shoal_api_types::wire::{ServiceSpec, Variable};
 use shoal_project::{
     model::{
         pre_start,
-        variables::{Layout, Uses, applies, find, values},
+        variables::{Layout, Uses, applying, values},
     },
     text::human,
 };
@@ -78,9 +78,7 @@ pub(super) async fn run(project: &Project<'_>, args: &ListArgs) -> Result {
         .collect();
     let (mut rows, mut is_pending) = (Vec::new(), false);
     for variable in &stored {
-        let users = users
-            .iter()
-            .filter_map(|user| user.describe(&stored, variable));
+        let users = users.iter().filter_map(|user| user.describe(variable));
         let users = users.collect::<Vec<_>>().join(", ");
         is_pending |= users.contains(PENDING);
 
@@ -115,11 +113,11 @@ pub(super) async fn run(project: &Project<'_>, args: &ListArgs) -> Result {
             "A pending service gets the stored value with the next shoal deploy. It may already have the same value from your files",
         );
     }
-    for spec in specs {
-        let service = layout.short_name(spec);
+    for (spec, user) in specs.into_iter().zip(&users) {
+        let service = user.service;
         for name in values(spec)
             .keys()
-            .filter(|name| find(&stored, service, name).is_none())
+            .filter(|name| !user.applying.contains_key(name.as_str()))
         {
             output::note(format!(
                 "{service} keeps the unset {name} until the next shoal deploy"
@@ -132,6 +130,7 @@ pub(super) async fn run(project: &Project<'_>, args: &ListArgs) -> Result {
 /// A service, with the names of its variables.
 struct User<'a> {
     service: &'a str,
+    applying: BTreeMap<&'a str, &'a Variable>,
     pending: BTreeSet<&'a str>,
     used: BTreeSet<String>,
 }
@@ -141,6 +140,7 @@ impl<'a> User<'a> {
         let uses = Uses::of(spec);
         Self {
             service: layout.short_name(spec),
+            applying: applying(stored, layout.short_name(spec)),
             pending: layout.pending(spec, stored),
             used: uses
                 .references()
@@ -151,9 +151,9 @@ impl<'a> User<'a> {
     }
 
     /// Describes the service if it has the variable, or will get it.
-    fn describe(&self, stored: &[Variable], variable: &Variable) -> Option<String> {
+    fn describe(&self, variable: &Variable) -> Option<String> {
         let (service, name) = (self.service, variable.spec.name.as_str());
-        match applies(stored, variable, service) {
+        match self.applying.get(name)?.spec == variable.spec {
             true if self.pending.contains(name) => Some(format!("{service}{PENDING}")),
             true if self.used.contains(name) => Some(service.to_owned()),
             _ => None,

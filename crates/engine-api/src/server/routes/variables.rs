@@ -3,7 +3,7 @@
 use shoal_manager::{
     State,
     access::forks::check_source,
-    projects::stacks,
+    projects::{deployments::data::VariableHistory, stacks},
     variables::{self, Action, Decision},
 };
 use shoal_types::{
@@ -175,6 +175,7 @@ fn show(state: &State, caller: &Caller, query: &Query, mut secrets: Vec<Secret>)
         .list_in_stack::<kind::Secret>(stack)
         .filter(|other| other.extensions.variable.is_none() && !other.extensions.replaced);
     let ordinary: Vec<_> = ordinary.collect();
+    let (history, texts) = (VariableHistory::of(state, stack), texts(state, stack));
 
     let one = |secret: &Secret| {
         let settings = secret.extensions.variable.as_deref()?.clone();
@@ -185,19 +186,10 @@ fn show(state: &State, caller: &Caller, query: &Query, mut secrets: Vec<Secret>)
             secret_name: secret.name.clone(),
             updated_at: convert::updated(&secret.meta),
             is_empty: value.is_empty(),
-            is_reverted: shoal_manager::projects::deployments::data::is_retired(
-                state,
-                stack,
-                &secret.body.data,
-                |other| {
-                    other.extensions.variable.iter().any(|other| {
-                        other.name == settings.name && other.service == settings.service
-                    })
-                },
-            ),
+            is_reverted: history.is_retired(&settings.name, &settings.service, &secret.body.data),
             value: is_readable(&settings, caller).then(|| value.to_owned()),
             copies: copies.map(|other| other.id.to_string()).collect(),
-            occurrences: occurrences(state, stack, value),
+            occurrences: occurrences(&texts, value),
             pattern: variables::pattern_for(secret, stack)
                 .unwrap_or_default()
                 .to_owned(),
@@ -214,14 +206,33 @@ fn show(state: &State, caller: &Caller, query: &Query, mut secrets: Vec<Secret>)
     Json(secrets.iter().filter_map(one).collect())
 }
 
-/// Finds `value` in the environments of the stack, which the caller can read anyway.
-fn occurrences(state: &State, stack: &str, value: &str) -> Vec<wire::VariableOccurrence> {
-    let found = state.services_in_stack(stack).filter_map(|service| {
-        service.spec.task.container.env.iter().find_map(|entry| {
-            let (key, text) = entry.split_once('=')?;
+/// The name of a service, with keys and values of its environment.
+type Texts<'a> = (&'a str, Vec<(&'a str, &'a str)>);
+
+/// Returns the environments of the stack, which the caller can read anyway. An entry that is only a
+/// placeholder has no value as text.
+fn texts<'a>(state: &'a State, stack: &'a str) -> Vec<Texts<'a>> {
+    let is_placeholder = |text: &str| {
+        let name = text.strip_prefix(variable::PLACEHOLDER);
+        name.and_then(|rest| rest.strip_suffix('}'))
+            .is_some_and(variable::is_name)
+    };
+    let services = state.services_in_stack(stack).map(|service| {
+        let entries = service.spec.task.container.env.iter();
+        let entries = entries.filter_map(|entry| entry.split_once('='));
+        let own = entries.filter(|(_, text)| !is_placeholder(text));
+        (service.spec.name.as_str(), own.collect())
+    });
+    services.collect()
+}
+
+/// Finds `value` in each service's environment.
+fn occurrences(texts: &[Texts<'_>], value: &str) -> Vec<wire::VariableOccurrence> {
+    let found = texts.iter().filter_map(|(service, entries)| {
+        entries.iter().find_map(|&(key, text)| {
             let start = text.find(value)?;
             Some(wire::VariableOccurrence {
-                service: service.spec.name.clone(),
+                service: (*service).to_owned(),
                 key: key.to_owned(),
                 start: start as u64,
                 end: (start + value.len()) as u64,

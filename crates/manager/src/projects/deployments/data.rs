@@ -2,7 +2,7 @@
 //!
 //! Like the volumes that they describe, the entries outlast `stack rm`.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use shoal_raft_store::{Change, State};
 use shoal_types::{
@@ -183,8 +183,40 @@ pub fn is_retired(
             .find(|secret| is_same(secret))
             .map(|secret| &secret.body.data[..])
     });
-    let contents: Vec<_> = contents.collect();
+    precedes_current(&contents.collect::<Vec<_>>(), data)
+}
 
+/// The contents that each variable of a stack had in its deployments, by name and service.
+#[derive(Debug)]
+pub struct VariableHistory<'a>(BTreeMap<(&'a str, &'a str), Vec<&'a [u8]>>);
+
+impl<'a> VariableHistory<'a> {
+    pub fn of(state: &'a State, stack: &'a str) -> Self {
+        let mut all: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        for record in records(state, stack) {
+            let mut seen = BTreeSet::new();
+            for id in &record.body.files {
+                if let Some(secret) = state.get::<kind::Secret>((*id).into())
+                    && let Some(variable) = secret.extensions.variable.as_deref()
+                    && let key = (variable.name.as_str(), variable.service.as_str())
+                    && seen.insert(key)
+                {
+                    all.entry(key).or_default().push(&secret.body.data[..]);
+                }
+            }
+        }
+        Self(all)
+    }
+
+    /// Like [`is_retired`], for a variable.
+    pub fn is_retired(&self, name: &str, service: &str, data: &[u8]) -> bool {
+        let contents = self.0.get(&(name, service));
+        contents.is_some_and(|contents| precedes_current(contents, data))
+    }
+}
+
+/// `contents` has the oldest first.
+fn precedes_current(contents: &[&[u8]], data: &[u8]) -> bool {
     let mut earlier = contents
         .iter()
         .take_while(|content| Some(*content) != contents.last());

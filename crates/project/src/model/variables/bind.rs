@@ -8,12 +8,12 @@ use shoal_api_types::{
     wire::{File, FileReference, ServiceSpec, Variable, VariableSpec},
 };
 use shoal_compose::variables::{
-    find,
+    applying,
     text::{self, Expression},
     text_of,
     uses::{Original, Uses, entry, environment, key_of},
 };
-use shoal_types::variable::{placeholder, target};
+use shoal_types::variable::{PLACEHOLDER, TARGET, target};
 
 use crate::{
     error::{Error, Result},
@@ -26,11 +26,6 @@ use crate::{
 pub const DEFAULT_FILE: &str = ".env";
 /// The images that keep data even without a volume in the Compose file.
 const DATABASES: &str = "mariadb memcached mongo mysql postgres rabbitmq redis valkey";
-
-/// Returns whether `variable` is the one that applies to the service with this short name.
-pub fn applies(stored: &[Variable], variable: &Variable, service: &str) -> bool {
-    find(stored, service, &variable.spec.name).is_some_and(|found| found.spec == variable.spec)
-}
 
 /// Returns the reference that gives a placeholder its value.
 pub(crate) fn reference(variable: &Variable) -> FileReference {
@@ -81,11 +76,8 @@ impl Layout {
             layout.named.extend(uses.listed.into_keys());
             layout.withheld.extend(uses.withheld);
             for file in spec::files(spec, DataKind::Secret) {
-                if uses
-                    .replaced
-                    .keys()
-                    .any(|name| file.target() == target(name))
-                {
+                let name = file.target().strip_prefix(TARGET);
+                if name.is_some_and(|name| uses.replaced.contains_key(name)) {
                     layout
                         .holders
                         .insert((spec.name.clone(), file.source().to_owned()));
@@ -182,9 +174,8 @@ impl Layout {
             return Ok(());
         };
 
-        let own = names
-            .iter()
-            .filter_map(|name| find(stored, self.short_name(running), name));
+        let applying = applying(stored, self.short_name(running));
+        let own = names.iter().filter_map(|name| applying.get(name));
         let inline: Vec<_> = own
             .filter_map(|variable| as_text(variable, running))
             .collect();
@@ -215,8 +206,9 @@ impl Layout {
         new: &ServiceSpec,
         stored: &[Variable],
     ) -> Option<ServiceSpec> {
+        let applying = applying(stored, self.short_name(running));
         let is_unchanged = |name: &&str| {
-            let variable = find(stored, self.short_name(running), name);
+            let variable = applying.get(name);
             variable
                 .and_then(|variable| as_text(variable, running))
                 .is_some_and(|text| {
@@ -226,8 +218,7 @@ impl Layout {
                 })
         };
         let files = spec::files(new, DataKind::Secret).iter();
-        let names =
-            files.filter_map(|file| file.target().strip_prefix(shoal_types::variable::TARGET));
+        let names = files.filter_map(|file| file.target().strip_prefix(TARGET));
         let names: BTreeSet<_> = names.filter(is_unchanged).collect();
 
         let mut baseline = (!names.is_empty()).then(|| running.clone())?;
@@ -243,9 +234,10 @@ impl Layout {
         names: &BTreeSet<&str>,
     ) -> Result {
         let (service, mut uses) = (self.short_name(spec).to_owned(), Uses::of(spec));
+        let applying = applying(stored, &service);
         let before = spec.container_mut().clone();
         for name in names {
-            let variable = find(stored, &service, name);
+            let variable = applying.get(name).copied();
             if variable.is_none() {
                 uses.withheld.remove(*name);
             }
@@ -263,14 +255,18 @@ impl Layout {
         // One variable can replace the placeholder of another.
         let container = spec.container_mut();
         let text = container.env.join("\0");
-        let is_used = |name: &str| text.contains(&placeholder(name));
+        let starts = text.split(PLACEHOLDER).skip(1);
+        let used: BTreeSet<&str> = starts
+            .filter_map(|rest| Some(rest.split_once('}')?.0))
+            .collect();
+        let is_used = |name: &str| used.contains(name);
         container.secrets.retain(|file| {
-            let name = file.target().strip_prefix(shoal_types::variable::TARGET);
+            let name = file.target().strip_prefix(TARGET);
             name.is_none_or(|name| is_used(name) && !names.contains(name))
         });
         let used = names.iter().filter(|name| is_used(name));
         container.secrets.extend(
-            used.filter_map(|name| find(stored, &service, name))
+            used.filter_map(|name| applying.get(name).copied())
                 .map(reference),
         );
 
@@ -356,9 +352,7 @@ impl Layout {
 
     /// Returns the names of the `stored` variables that the service gets only with its next deployment.
     pub fn pending<'a>(&self, spec: &ServiceSpec, stored: &'a [Variable]) -> BTreeSet<&'a str> {
-        let own = stored
-            .iter()
-            .filter(|own| applies(stored, own, self.short_name(spec)));
+        let own = applying(stored, self.short_name(spec)).into_values();
         let (mut pending, mut groups) = (BTreeSet::new(), vec![own.collect::<Vec<_>>()]);
         // Binding takes time for the whole spec, so a group that changes nothing is tested only once.
         while let Some(group) = groups.pop() {
@@ -391,15 +385,18 @@ impl Layout {
 
 /// Returns the variable without its secret, if `running` has its value only as text.
 fn as_text(variable: &Variable, running: &ServiceSpec) -> Option<Variable> {
-    let mut files = spec::files(running, DataKind::Secret).iter();
-    if files.any(|file| file.target() == target(&variable.spec.name)) {
-        return None;
-    }
-
     let found = variable
         .occurrences
         .iter()
         .find(|found| found.service == running.name)?;
+    let (mut files, own) = (
+        spec::files(running, DataKind::Secret).iter(),
+        target(&variable.spec.name),
+    );
+    if files.any(|file| file.target() == own) {
+        return None;
+    }
+
     let range = usize::try_from(found.start).ok()?..usize::try_from(found.end).ok()?;
     Some(Variable {
         value: Some(entry(running, &found.key)?.get(range)?.to_owned()),

@@ -11,10 +11,10 @@ use shoal_api_types::{
     client::DataKind,
     wire::{FileReference, ServiceSpec, VariableSpec, VariableUpdate},
 };
-pub use shoal_compose::variables::{Uses, find, uses};
+pub use shoal_compose::variables::{Uses, applying, find, uses};
 use shoal_types::variable::{PLACEHOLDER, TARGET, USES_LABEL};
 
-pub use self::bind::{DEFAULT_FILE, Layout, applies};
+pub use self::bind::{DEFAULT_FILE, Layout};
 use super::spec;
 
 /// The step of a plan that changes stored variables.

@@ -7,7 +7,7 @@ use shoal_api_types::{
     wire::{Service, ServiceSpec, Variable},
 };
 use shoal_compose::variables::{
-    Uses, find, text,
+    Uses, applying, text,
     uses::{entry, key_of},
 };
 use shoal_types::variable::PLACEHOLDER;
@@ -45,11 +45,11 @@ pub(crate) fn apply(
         let mut names = uses.references();
         names.extend(uses.listed.into_keys().chain(uses.replaced.into_keys()));
         names.extend(current.into_iter().flat_map(|now| values(now).into_keys()));
-        let service = layout.short_name(spec).to_owned();
+        let applying = applying(stored, layout.short_name(spec));
         let names: BTreeSet<&str> = names
             .iter()
             .map(String::as_str)
-            .filter(|name| find(stored, &service, name).is_some())
+            .filter(|name| applying.contains_key(name))
             .collect();
         layout.update(spec, current, stored, &names)?;
     }

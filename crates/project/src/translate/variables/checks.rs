@@ -132,6 +132,7 @@ pub(crate) fn foreign_values(
 ) {
     let (service, uses) = (layout.short_name(new), Uses::of(new));
     let had = old.map(Uses::of).unwrap_or_default();
+    let had_references = had.references();
     for name in uses.references() {
         let Some(variable) = find(loaded.stored(), service, &name) else {
             continue;
@@ -142,7 +143,7 @@ pub(crate) fn foreign_values(
             && is_service_file(file, loaded.report.variables.uses.values())
             && uses.interpolated(|other| other == file).contains(&name);
         let is_same = equal.contains(&variable.id) && uses.local.contains(&name);
-        let is_given = had.references().contains(&name) && !had.local.contains(&name);
+        let is_given = had_references.contains(&name) && !had.local.contains(&name);
         if is_foreign && !is_same && !is_given {
             let message = format!(
                 "uses ${{{name}}}, but the stored {name} belongs to the services that read {file}. To limit it to them, run: shoal project env set --from-file {file}"

@@ -16,7 +16,7 @@ use shoal_api_types::{
 };
 use shoal_compose::{
     Loaded, Sources,
-    variables::{Uses, find},
+    variables::{Uses, applying, find},
 };
 use shoal_types::labels::{NAME_FROM_FLAG, NAME_SOURCE_LABEL};
 
@@ -223,8 +223,7 @@ fn bind(
         }
     }
 
-    let names = stored.iter().map(|variable| variable.spec.name.as_str());
-    let names = names.filter(|name| find(stored, &service, name).is_some());
+    let names = applying(stored, &service).into_keys();
     layout.update(&mut spec, old, stored, &names.collect())?;
     new.baseline = old.and_then(|old| layout.baseline(old, &spec, stored));
 

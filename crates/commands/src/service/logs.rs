@@ -187,7 +187,7 @@ struct TaskNames<'a> {
     args: &'a LogsArgs,
     /// The number of digits of the highest slot.
     digits: usize,
-    /// The prefix for each task ID.
+    /// The prefix for the details of a line, which are the same for all lines of a task.
     known: HashMap<String, String>,
     /// The names of services and nodes by ID.
     objects: HashMap<String, String>,
@@ -202,7 +202,17 @@ impl TaskNames<'_> {
             ("", whole)
         };
         let (details, message) = rest.split_once(' ').ok_or_else(invalid)?;
-        let mut details: Vec<(String, String)> = details
+        if !self.known.contains_key(details) {
+            let prefix = self.prefix(details).await?;
+            self.known.insert(details.to_owned(), prefix);
+        }
+
+        let space = if self.args.timestamps { " " } else { "" };
+        Ok([time, space, &self.known[details], message].concat())
+    }
+
+    async fn prefix(&mut self, encoded: &str) -> Result<String> {
+        let mut details: Vec<(String, String)> = encoded
             .split(',')
             .filter_map(|pair| pair.split_once('='))
             .map(|(key, value)| (percent::decode_form(key), percent::decode_form(value)))
@@ -210,23 +220,13 @@ impl TaskNames<'_> {
         let mut take = |what: &str| {
             let key = format!("com.docker.swarm.{what}.id");
             let at = details.iter().position(|(name, _)| *name == key);
-            at.map(|at| details.swap_remove(at).1)
-                .ok_or_else(|| CliError::message(format!("missing {what} id in details: {rest}")))
+            at.map(|at| details.swap_remove(at).1).ok_or_else(|| {
+                CliError::message(format!("missing {what} id in details: {encoded}"))
+            })
         };
         let (node, service, task) = (take("node")?, take("service")?, take("task")?);
-        let name = if let Some(name) = self.known.get(&task) {
-            name.clone()
-        } else {
-            let name = self.name(&node, &service, &task).await?;
-            self.known.insert(task, name.clone());
-            name
-        };
-        let mut out = String::new();
-        if self.args.timestamps {
-            out.push_str(time);
-            out.push(' ');
-        }
-        out.push_str(&name);
+
+        let mut out = self.name(&node, &service, &task).await?;
         out.push_str("    | ");
         if self.args.details {
             details.sort();
@@ -234,7 +234,6 @@ impl TaskNames<'_> {
             out.push_str(&pairs.join(","));
             out.push(' ');
         }
-        out.push_str(message);
         Ok(out)
     }
 

@@ -112,7 +112,14 @@ fn the_variables_of_an_included_project_are_not_stored_for_the_main_one() {
     fs::write(host.path("wiki/.env"), "PW=wiki").unwrap();
     run(host, "deploy --yes --no-check");
 
+    // As in Compose, the main project's value also applies to the included one.
     let import = format!("env set --from-file {}", host.path("wiki/.env"));
+    fs::write(host.path(".env"), "PW=main").unwrap();
+    let skipped = run(host, &format!("project {import} --service wiki"));
+    contains_all(&skipped, &["Skipping PW"]);
+    assert_eq!(run(host, "project env ls --quiet"), "");
+    fs::remove_file(host.path(".env")).unwrap();
+
     let output = try_shoal(host, &format!("project -f {file} {import}"));
     cluster_tests::line::refused(&output, "pass --service wiki");
     run(host, &format!("project {import} --service wiki"));

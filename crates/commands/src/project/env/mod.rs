@@ -84,7 +84,7 @@ pub(super) async fn run(project: &Project<'_>, args: &EnvArgs) -> Result {
         plan::variables::unset::changes(&args.names, &flags.scopes(), &stored, &current)?
     } else {
         let (local, services) = (
-            set::local_uses(project, &mut given, flags.service.is_empty())?,
+            set::local_uses(project, &mut given, &stored, flags.service.is_empty())?,
             &current.existing.services,
         );
         if services.is_empty() && stored.is_empty() {

@@ -1,7 +1,7 @@
 //! Reads the values of `shoal project env set`, and chooses the settings of each variable.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     io::{self, IsTerminal as _},
 };
 
@@ -9,7 +9,7 @@ use clap::Args;
 use shoal_api_types::wire::{Variable, VariableChange, VariableSpec};
 use shoal_project::{
     model::variables::{DEFAULT_FILE, Uses},
-    plan::variables::set::{check_included, check_new_name, entered},
+    plan::variables::set::{check_included, check_new_name, entered, skip_overridden},
 };
 use shoal_types::variable::MAX_VARIABLES;
 use shoal_types::{object::Sensitive, variable::MAX_VALUE};
@@ -141,7 +141,8 @@ fn ask(name: &str) -> Result<String> {
 /// for it. Their errors are left to the deployment.
 pub(super) fn local_uses(
     project: &Project<'_>,
-    given: &mut [VariableChange],
+    given: &mut Vec<VariableChange>,
+    stored: &[Variable],
     is_for_all: bool,
 ) -> Result<BTreeMap<String, Uses>> {
     let assumed = |change: &VariableChange| Variable {
@@ -151,6 +152,9 @@ pub(super) fn local_uses(
     let Ok(loaded) = project.load(&project.name, given.iter().map(assumed).collect()) else {
         return Ok(BTreeMap::new());
     };
+
+    let mut of_main: BTreeSet<String> = given.iter().map(|own| own.spec.name.clone()).collect();
+    of_main.retain(|name| loaded.local_variable(name).is_some());
 
     let (uses, included) = (
         loaded.report.variables.uses,
@@ -179,8 +183,15 @@ pub(super) fn local_uses(
         }
     }
 
-    if let Some((_, own)) = own.filter(|_| is_for_all) {
-        check_included(own, given, &uses)?;
+    if let Some((_, own)) = own {
+        for name in skip_overridden(given, &of_main, stored, &uses) {
+            output::note(format!(
+                "Skipping {name}, because the main project's value takes precedence"
+            ));
+        }
+        if is_for_all {
+            check_included(own, given, &uses)?;
+        }
     }
     Ok(uses)
 }

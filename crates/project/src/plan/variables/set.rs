@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use shoal_api_types::wire::{Service, Variable, VariableChange, VariableSpec};
 use shoal_compose::{
     stored::{INDIRECT, TESTED, is_local},
-    variables::Uses,
+    variables::{Uses, find},
 };
 use shoal_types::variable::{MAX_NAME, is_name};
 
@@ -74,6 +74,23 @@ pub fn changes(
         }
     }
     Ok((changes, notes))
+}
+
+/// Removes the lines of an included project's env file that have no effect, because the main project
+/// has that variable `locally` or has stored it. Returns their names.
+pub fn skip_overridden(
+    given: &mut Vec<VariableChange>,
+    locally: &BTreeSet<String>,
+    stored: &[Variable],
+    uses: &BTreeMap<String, Uses>,
+) -> Vec<String> {
+    let skipped = given.extract_if(.., |VariableChange { spec: new, .. }| {
+        let is_stored = find(stored, "", &new.name).is_some_and(|old| old.spec.file != new.file);
+        !new.overrides
+            && !is_service_file(&new.file, uses.values())
+            && (is_stored || locally.contains(&new.name))
+    });
+    skipped.map(|change| change.spec.name).collect()
 }
 
 /// Refuses to store an included project's env file for the whole project, if other services than

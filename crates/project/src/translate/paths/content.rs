@@ -129,30 +129,48 @@ fn fingerprint_of(content: &Content) -> Option<Fingerprint> {
     Some(Fingerprint { text, changed })
 }
 
-/// Returns whether Git ignores `path`, or a sample of the files in it.
-pub(crate) fn is_ignored(path: &Path, local: &Local) -> bool {
-    let is_in_checkout = path.ancestors().any(|parent| parent.join(".git").exists());
-    let Some(parent) = path
-        .parent()
-        .filter(|_| is_in_checkout && local.has_content())
+/// Returns whether Git ignores `path`, or a sample of the files in it. The error is Git's, if a
+/// `.gitignore` could apply.
+pub(crate) fn is_ignored(path: &Path, local: &Local) -> Result<bool, String> {
+    let (Some(root), Some(parent), true) =
+        (ignored::git_root(path), path.parent(), local.has_content())
     else {
-        return false;
+        return Ok(false);
     };
-    let sample: Vec<_> = match local {
-        Local::Directory(files) => files
-            .iter()
-            .take(SAMPLED_FILES)
-            .map(|file| path.join(file))
-            .collect(),
-        _ => vec![path.to_owned()],
+    // Git refuses a path that leads through a link, or from outside into a submodule.
+    let here = Path::new(".");
+    let (directory, sample): (_, Vec<_>) = match local {
+        Local::Directory(files) if !path.is_symlink() => {
+            let sampled = files.iter().take(SAMPLED_FILES);
+            (path, sampled.map(|file| here.join(file)).collect())
+        }
+        _ => (
+            parent,
+            vec![here.join(path.file_name().unwrap_or_default())],
+        ),
     };
 
     let mut git = Command::new("git");
     git.args(["-c", "core.fsmonitor=false", "check-ignore", "--"])
         .args(&sample);
-    let output = git.current_dir(parent).stdin(Stdio::null()).output();
-    output
-        .is_ok_and(|output| String::from_utf8_lossy(&output.stdout).lines().count() == sample.len())
+    let output = git.current_dir(directory).stdin(Stdio::null()).output();
+    // The exit status 1 means that no file is ignored.
+    let error = match output {
+        Ok(output) if matches!(output.status.code(), Some(0 | 1)) => {
+            return Ok(String::from_utf8_lossy(&output.stdout).lines().count() == sample.len());
+        }
+        Ok(output) => {
+            let text = String::from_utf8_lossy(&output.stderr);
+            one_line(text.lines().next().unwrap_or_default()).into_owned()
+        }
+        Err(error) => format!("failed to run git: {error}"),
+    };
+
+    let mut directories = path.ancestors().take_while(|own| own.starts_with(root));
+    if directories.any(|own| own.join(".gitignore").exists()) {
+        return Err(error);
+    }
+    Ok(false)
 }
 
 #[derive(Debug, thiserror::Error)]

@@ -131,6 +131,16 @@ fn convert(loaded: &mut Loaded, stack: &Stack<'_>, earlier: &Earlier) -> Uploads
         {
             report.mount_problem(&first.key, &first.target, message);
         }
+        if let Some(error) = &source.git_error
+            && source.setting.is_none()
+            && rule.is_some_and(Update::is_data)
+        {
+            let path = &source.path;
+            let message = format!(
+                "{path} may be your development data, but Git cannot tell whether it is ignored: {error}. Repair Git, or set the top-level key {KEY}: {{{path}: data}} to copy it once, or the value shared to send its changes"
+            );
+            report.mount_problem(&first.key, &first.target, message);
+        }
         let exists = matches!(kind, Kind::Data { volume, .. } if earlier.has_volume(volume));
         let (mut content, rule) = match read(source, kind, earlier, &options) {
             Ok(content) => (content, rule),

@@ -53,6 +53,8 @@ pub struct Source {
     pub local: Local,
     /// This machine's files are a developer's own data, and not a part of the release.
     pub is_local_state: bool,
+    /// Why Git could not tell whether it ignores the path.
+    pub git_error: Option<String>,
     /// Whether the files differ from those that `shoal migrate` has copied, if that is known.
     pub is_edited: Option<bool>,
     pub setting: Option<Setting>,

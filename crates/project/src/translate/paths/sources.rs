@@ -46,6 +46,7 @@ pub(crate) fn collect(
                 id: String::new(),
                 absolute: own.clone(),
                 is_local_state: false,
+                git_error: None,
                 is_edited: None,
                 local: content::survey(path),
                 setting: None,
@@ -106,7 +107,10 @@ pub(crate) fn collect(
     }
 
     for index in 0..sources.len() {
-        sources[index].is_local_state = is_local_state(&sources[index], &sources);
+        match is_local_state(&sources[index], &sources) {
+            Ok(is_local) => sources[index].is_local_state = is_local,
+            Err(error) => sources[index].git_error = Some(error),
+        }
         sources[index].is_edited = is_edited(&sources[index], stack, earlier);
     }
 
@@ -128,6 +132,7 @@ pub(crate) fn collect(
                 absolute: absolute.to_string_lossy().into_owned(),
                 local: Local::Missing,
                 is_local_state: false,
+                git_error: None,
                 is_edited: None,
                 setting: Some(Setting::Data),
                 uses: Vec::new(),
@@ -143,15 +148,17 @@ fn is_edited(source: &Source, stack: &Stack<'_>, earlier: &Earlier) -> Option<bo
     Some(content::fingerprint(Path::new(&source.absolute))?.text != *copied)
 }
 
-fn is_local_state(source: &Source, all: &[Source]) -> bool {
+fn is_local_state(source: &Source, all: &[Source]) -> Result<bool, String> {
     let path = Path::new(&source.absolute);
     let mut inside = all
         .iter()
         .filter(|other| Path::new(&other.absolute).starts_with(path));
-    inside.any(|other| matches!(other.setting, Some(Setting::Data | Setting::Empty)))
+    Ok(
+        inside.any(|other| matches!(other.setting, Some(Setting::Data | Setting::Empty)))
         || is_database(&source.path, &source.local)
         // Git also ignores the output of a build.
-        || (source.guess() != Some(Guess::Files) && content::is_ignored(path, &source.local))
+        || (source.guess() != Some(Guess::Files) && content::is_ignored(path, &source.local)?),
+    )
 }
 
 /// Returns the value of [`Source::path`].

@@ -102,7 +102,7 @@ pub use platform::{ParsePlatformError, Platform};
 pub use plugin::RemotePlugin;
 pub use private_names::private_prefix;
 pub use progress::{Progress, ProgressSink};
-pub use project_files::{ProjectFiles, project_times};
+pub use project_files::ProjectFiles;
 pub use pull::{PullError, PullProblem};
 pub use push::{Extent, PushError, Pushed};
 pub use record::RecordError;

@@ -1,19 +1,21 @@
 //! Stores an archive of a project's files as an image, so that nodes can copy it from each other.
 //!
-//! The archive is one file of the image's layer. Names such as `.wh.x`, which have a meaning in
-//! layers, therefore stay ordinary names.
+//! The archive is the only file of the image's layer. Names such as `.wh.x`, which have a meaning
+//! in layers, therefore stay ordinary names. A second image can add a layer with the files' times.
 
 use std::{
-    fs::{File, Metadata},
+    fs::File,
     io::{self, BufReader, Read, Write as _},
     os::unix::fs::FileExt as _,
     path::{Path, PathBuf},
+    sync::Arc,
 };
 
 use serde_json::json;
 use tokio::io::AsyncRead;
 
 use crate::{
+    blobs::TemporaryPath,
     blocking_reader::bridge,
     digest::{Digest, HashingWriter, ImageId},
     document::ImageDocument,
@@ -21,7 +23,7 @@ use crate::{
     import::ImportError,
     layers::add_archive,
     record::{Names, record_image},
-    store::{ImageStore, Operation},
+    store::{ImageStore, Inner, Operation},
 };
 
 /// The start of the names of received archives.
@@ -34,7 +36,7 @@ const TIMES: &str = "times.json";
 /// Enough for the largest number of members.
 const MAX_TIMES_BYTES: u64 = 8 << 20;
 
-/// The identity of an archive. With equal times, it results in the same image on every node.
+/// The identity of an archive. Equal values result in the same image on every node.
 pub struct ProjectFiles {
     pub stack: String,
     /// The digest of the archive.
@@ -54,37 +56,39 @@ impl ProjectFiles {
         format!("{UPLOADS}{}", self.salted("name"))
     }
 
-    /// The first `times_bytes` of `body` are the times, and the rest is the archive.
-    fn write_layer(&self, mut body: impl Read, times_bytes: u64, path: &Path) -> io::Result<()> {
-        let invalid = |message| Err(io::Error::new(io::ErrorKind::InvalidData, message));
-        if times_bytes > MAX_TIMES_BYTES {
-            return invalid("its list of times is larger than 8 MiB");
-        }
-        let mut times = Vec::new();
-        body.by_ref().take(times_bytes).read_to_end(&mut times)?;
-
+    fn write_layer(&self, archive: impl Read, path: &Path) -> io::Result<()> {
         let mut file = File::create_new(path)?;
         io::copy(&mut io::repeat(0).take(BLOCK), &mut file)?;
         let mut writer = HashingWriter::new(file);
-        let mut archive = BufReader::with_capacity(256 << 10, body.take(MAX_ARCHIVE_BYTES));
+        let mut archive = BufReader::with_capacity(256 << 10, archive.take(MAX_ARCHIVE_BYTES));
         io::copy(&mut archive, &mut writer)?;
         writer.flush()?;
         let (file, digest, size) = writer.finish();
         if digest != self.digest {
-            return invalid("it does not match its digest, or is larger than 3 GiB");
+            let message = "it does not match its digest, or is larger than 3 GiB";
+            return Err(io::Error::new(io::ErrorKind::InvalidData, message));
         }
 
-        let mut end = self.write_header(&file, 0, ARCHIVE, size)?;
-        if !times.is_empty() {
-            file.write_all_at(&times, end + BLOCK)?;
-            end = self.write_header(&file, end, TIMES, times.len() as u64)?;
-        }
-        // Two empty blocks end an archive.
-        file.set_len(end + 2 * BLOCK)
+        self.complete_layer(&file, ARCHIVE, size)
     }
 
-    /// Returns the offset after the member's padded content.
-    fn write_header(&self, layer: &File, offset: u64, name: &str, size: u64) -> io::Result<u64> {
+    /// Returns the digest of the times.
+    fn write_times(&self, times: impl Read, path: &Path) -> io::Result<Digest> {
+        let mut list = Vec::new();
+        times.take(MAX_TIMES_BYTES + 1).read_to_end(&mut list)?;
+        if list.len() as u64 > MAX_TIMES_BYTES {
+            let message = "its list of times is larger than 8 MiB";
+            return Err(io::Error::new(io::ErrorKind::InvalidData, message));
+        }
+
+        let file = File::create_new(path)?;
+        file.write_all_at(&list, BLOCK)?;
+        self.complete_layer(&file, TIMES, list.len() as u64)?;
+        Ok(Digest::of(&list))
+    }
+
+    /// Makes `file` an archive of the `size` bytes that follow its first block.
+    fn complete_layer(&self, file: &File, name: &str, size: u64) -> io::Result<()> {
         let mut header = tar::Header::new_gnu();
         header.set_path(name)?;
         header.set_username(&self.salted("layer").hex()[..31])?;
@@ -94,56 +98,45 @@ impl ProjectFiles {
         header.set_gid(0);
         header.set_size(size);
         header.set_cksum();
-        layer.write_all_at(header.as_bytes(), offset)?;
-        Ok(offset + BLOCK + size.next_multiple_of(BLOCK))
+        file.write_all_at(header.as_bytes(), 0)?;
+        // The header, the padded content, and the two empty blocks that end an archive.
+        file.set_len(size.next_multiple_of(BLOCK) + 3 * BLOCK)
     }
-}
-
-/// Returns the times that were stored with a [project archive](ImageStore::project_archive).
-pub fn project_times(archive: &Path) -> io::Result<Option<Vec<u8>>> {
-    let path = archive.with_file_name(TIMES);
-    // Like the archive, this could be a link that a build has created.
-    let is_usable = |found: Metadata| found.is_file() && found.len() <= MAX_TIMES_BYTES;
-    if !path.symlink_metadata().is_ok_and(is_usable) {
-        return Ok(None);
-    }
-    std::fs::read(path).map(Some)
 }
 
 impl ImageStore {
-    /// Stores `archive`, which must match the digest in `files` after `times_bytes` of times.
+    /// Stores `archive`, which must match the digest in `files`.
     pub async fn store_project_files(
         &self,
         files: ProjectFiles,
-        times_bytes: u64,
         archive: impl AsyncRead + Send + Unpin + 'static,
     ) -> Result<ImageId, ImportError> {
         let (archive, pump) = bridge(archive);
         let work = self.blocking(move |inner| {
             let layer = inner.blobs.temporary_path("files");
-            let written = files.write_layer(archive, times_bytes, layer.path());
+            let written = files.write_layer(archive, layer.path());
             written.map_err(|error| ImportError::Io("receive archive", error))?;
 
-            let operation = Operation::new(inner);
-            let pins = &operation.pins;
-            let diff_id = add_archive(inner, "of project files", layer, None, pins, &|_| {})?;
-            let document = json!({
-                "architecture": "unknown",
-                "os": "linux",
-                "config": {"Labels": {STACK_LABEL: files.stack}},
-                "rootfs": {"type": "layers", "diff_ids": [diff_id]},
-            });
-            let names = Names {
-                digest: Some(files.name()),
-                deployed_for: Some(files.stack),
-                ..Names::default()
-            };
-            Ok(record_image(
-                inner,
-                document.to_string().as_bytes(),
-                pins,
-                names,
-            )?)
+            record(inner, &files.stack, files.name(), Vec::new(), layer)
+        });
+        tokio::join!(work, pump).0
+    }
+
+    /// Stores an image that has the archive of the image `content`, and the `times` of its members.
+    pub async fn store_project_times(
+        &self,
+        files: ProjectFiles,
+        content: &Image,
+        times: impl AsyncRead + Send + Unpin + 'static,
+    ) -> Result<ImageId, ImportError> {
+        let (below, (times, pump)) = (content.diff_ids().to_vec(), bridge(times));
+        let work = self.blocking(move |inner| {
+            let layer = inner.blobs.temporary_path("times");
+            let written = files.write_times(times, layer.path());
+            let digest = written.map_err(|error| ImportError::Io("receive times", error))?;
+
+            let name = format!("{UPLOADS}{}", files.salted(digest.as_str()));
+            record(inner, &files.stack, name, below, layer)
         });
         tokio::join!(work, pump).0
     }
@@ -163,6 +156,54 @@ impl ImageStore {
         let is_file = path.symlink_metadata().is_ok_and(|found| found.is_file());
         (is_file && image.files_stack() == Some(stack)).then_some(path)
     }
+
+    /// Returns the path of the times that belong to [the archive](Self::project_archive), if any.
+    pub fn project_times(&self, image: &Image) -> Option<PathBuf> {
+        let path = self.layers_dir().join(image.lower.first()?).join(TIMES);
+        let found = path.symlink_metadata().ok()?;
+        (found.is_file() && found.len() <= MAX_TIMES_BYTES).then_some(path)
+    }
+}
+
+/// Records an image of the stored `layers` and of the archive `top`.
+fn record(
+    inner: &Arc<Inner>,
+    stack: &str,
+    name: String,
+    mut layers: Vec<Digest>,
+    top: TemporaryPath,
+) -> Result<ImageId, ImportError> {
+    let operation = Operation::new(inner);
+    let pins = &operation.pins;
+    for layer in &layers {
+        pins.add(layer);
+    }
+    layers.push(add_archive(
+        inner,
+        "of project files",
+        top,
+        None,
+        pins,
+        &|_| {},
+    )?);
+
+    let document = json!({
+        "architecture": "unknown",
+        "os": "linux",
+        "config": {"Labels": {STACK_LABEL: stack}},
+        "rootfs": {"type": "layers", "diff_ids": layers},
+    });
+    let names = Names {
+        digest: Some(name),
+        deployed_for: Some(stack.to_owned()),
+        ..Names::default()
+    };
+    Ok(record_image(
+        inner,
+        document.to_string().as_bytes(),
+        pins,
+        names,
+    )?)
 }
 
 impl Image {

@@ -18,6 +18,8 @@ use strum::{EnumString, IntoStaticStr};
 pub const PATH_LABEL: &str = "shoal.path";
 /// The label of such a mount that has the ID of its files image.
 pub const IMAGE_LABEL: &str = "shoal.files";
+/// The label of such a mount if its image adds [times](FileTime): the ID of the image without them.
+pub const TIMELESS_LABEL: &str = "shoal.files.timeless";
 /// The label of such a mount that has its [`Update`] rule. It needs the feature level `CHANGES`.
 pub const UPDATE_LABEL: &str = "shoal.files.update";
 /// The label of such a mount if `shoal migrate` has filled its volume: the Unix time at which
@@ -34,7 +36,7 @@ const PREFIX: &str = "files.invalid/project@";
 /// The modification time of a data file, and whether it has holes.
 ///
 /// These differ between copies of the same content, which must have the same archive. They are
-/// therefore stored beside it, as a JSON list with one item for each member. A member with `null`
+/// therefore stored in a second image, as a JSON list with one item for each member. A member with `null`
 /// gets the time of its extraction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FileTime(pub (i64, u32), pub bool);

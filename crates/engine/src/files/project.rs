@@ -51,6 +51,8 @@ pub struct ProjectMount {
     pub user: (u32, u32),
     /// The archive with the content, if the volume [needs it](Self::needs_archive).
     pub archive: Option<PathBuf>,
+    /// The file with the archive's [times](FileTime), if it has any.
+    pub times: Option<PathBuf>,
     /// The container's other mounts below this one: the relative path, and whether it is a file.
     pub inner: Vec<(PathBuf, bool)>,
 }
@@ -212,8 +214,8 @@ impl ProjectMount {
 
         // Only an archive that is sent once has its own times, but HTTP caches depend on them.
         let is_timeless = self.volume.anonymous || self.version().is_some();
-        let times: Vec<Option<FileTime>> = match shoal_image::project_times(archive)? {
-            Some(list) => serde_json::from_slice(&list)?,
+        let times: Vec<Option<FileTime>> = match &self.times {
+            Some(path) => serde_json::from_slice(&std::fs::read(path)?)?,
             None => Vec::new(),
         };
         let (mut times, now) = (times.into_iter(), SystemTime::now());

@@ -8,7 +8,7 @@ use shoal_api_types::{
     wire::{Mount, NetworkInspect, PortConfig, Service, ServiceSpec, UpdateState},
 };
 use shoal_types::{
-    project_files::{IMAGE_LABEL, PATH_LABEL, UPDATE_LABEL},
+    project_files::{IMAGE_LABEL, PATH_LABEL, TIMELESS_LABEL, UPDATE_LABEL},
     spec::{Route, pages},
     unattended::{CHECKOUT_LABEL, SOURCES_LABEL},
     variable::USES_LABEL,
@@ -297,6 +297,7 @@ fn changes(old: ServiceSpec, mut new: ServiceSpec, spelling: &Spelling) -> Vec<S
             .filter_map(|mount| mount.volume_options.as_mut())
         {
             options.labels.remove(IMAGE_LABEL);
+            options.labels.remove(TIMELESS_LABEL);
         }
         spec
     });

@@ -10,7 +10,7 @@ use shoal_api_types::{
     wire::{Mount, ServiceSpec},
 };
 use shoal_types::{
-    project_files::{IMAGE_LABEL, MODES_LABEL},
+    project_files::{IMAGE_LABEL, MODES_LABEL, TIMELESS_LABEL},
     unattended::{CHECKOUT_LABEL, SOURCES_LABEL},
 };
 
@@ -228,7 +228,14 @@ fn keep(
         if let (Some(options), Some(id)) =
             (&mut mount.volume_options, deployed.remove(&mount.target))
         {
+            let before = mounts(old).iter().find(|own| own.target == mount.target);
+            let before = before.and_then(|own| own.volume_options.as_ref());
+            let timeless = before.and_then(|own| own.labels.get_key_value(TIMELESS_LABEL));
             options.labels.insert(IMAGE_LABEL.to_owned(), id);
+            options.labels.remove(TIMELESS_LABEL);
+            options
+                .labels
+                .extend(timeless.map(|(key, id)| (key.clone(), id.clone())));
         }
     }
     if old.labels.get(MODES_LABEL) == new.spec.labels.get(MODES_LABEL) {

@@ -2,7 +2,7 @@
 
 use std::{
     fs,
-    io::{self, BufWriter, Write as _},
+    io::{self, BufWriter},
 };
 
 use shoal_api_types::client::{Client, Endpoint, Filters};
@@ -125,7 +125,6 @@ impl Uploads {
                 Err(error) if error.is_not_found() => None,
                 found => Some(found.map_err(|e| failed_upload(&path)(e.into()))?.id),
             };
-            let id = id.filter(|_| !content.is_first_fill || content.times.is_empty());
 
             Ok(Upload {
                 path,
@@ -164,7 +163,19 @@ impl Upload {
             stored.map_err(failed_upload(&self.path))?
         };
 
-        pin(desired, &self.path, &id);
+        let mut timed = None;
+        if !content.times.is_empty() {
+            let times = serde_json::to_vec(&content.times).expect("times are plain data");
+            let store = api.store_project_files(stack.0, self.digest.as_str());
+            let stored = store.flag("times", true).tar(io::Cursor::new(times)).await;
+            timed = Some(
+                stored
+                    .map_err(|error| failed_upload(&self.path)(error.into()))?
+                    .id,
+            );
+        }
+
+        let id = pin(desired, &self.path, &id, timed.as_deref());
         provenance.add(id, move || content.sources());
         Ok(())
     }
@@ -184,18 +195,9 @@ impl Content {
     ) -> Result<String> {
         let (reader, writer) = io::pipe().map_err(Error::file("pipe"))?;
         let reader = platform::async_reader(reader).map_err(Error::file("pipe"))?;
-        let (mut store, mut times) = (api.store_project_files(stack, digest.as_str()), Vec::new());
-        if !self.times.is_empty() {
-            times = serde_json::to_vec(&self.times).expect("times are plain data");
-            store = store.query("times", times.len().to_string());
-        }
-
         // If this fails or a file has changed, the manager reports that the digest differs.
-        std::thread::spawn(move || {
-            let mut writer = BufWriter::with_capacity(64 << 10, writer);
-            writer.write_all(&times)?;
-            self.write(writer)
-        });
+        std::thread::spawn(move || self.write(BufWriter::with_capacity(64 << 10, writer)));
+        let store = api.store_project_files(stack, digest.as_str());
         Ok(store.tar(reader).await?.id)
     }
 }

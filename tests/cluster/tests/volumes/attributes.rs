@@ -4,7 +4,7 @@ use std::{fs, os::unix::fs::MetadataExt as _, path::Path, process::Command};
 
 use cluster_tests::{
     Cluster, Host, cache,
-    line::{contains_all, load_busybox, shoal, try_shoal},
+    line::{contains_all, load_busybox, refused, shoal, try_shoal},
 };
 
 const COMPOSE: &str = "
@@ -93,11 +93,30 @@ fn the_restic_of_a_distribution_keeps_all_attributes_too() {
 }
 
 #[test]
+fn data_that_git_may_ignore_is_not_sent_while_git_fails() {
+    let cluster = Cluster::formed(1, 1);
+    let host = cluster.host(0);
+    load_busybox(host);
+    let script =
+        "mkdir uploads; echo a >uploads/users.json; echo uploads >.gitignore; echo broken >.git";
+    output_of(
+        Command::new("sh")
+            .args(["-ec", script])
+            .current_dir(host.dir()),
+    );
+    let file = host.path("compose.yaml");
+    fs::write(&file, COMPOSE).unwrap();
+
+    let output = try_shoal(host, &format!("deploy -f {file} --plan"));
+    refused(&output, "./uploads may be your development data");
+}
+
+#[test]
 fn every_copy_of_a_volume_keeps_its_files_and_attributes() {
     let search = std::env::var("PATH").unwrap();
     let search = format!("{}/backups/bin:{search}", cache().unwrap().display());
     let cluster = Cluster::with_hosts(2, |_, host| Ok(host.with_daemon_variable("PATH", &search)));
-    cluster.form(1);
+    cluster.form(2);
     cluster.hosts().iter().for_each(load_busybox);
     let host = cluster.host(0);
     let on = |index: usize, name: &str| {
@@ -127,7 +146,7 @@ fn every_copy_of_a_volume_keeps_its_files_and_attributes() {
     assert_same(&uploads, &filled("uploads"), &updated);
 
     // A later deployment keeps the attributes of new files. Other times alone are no change.
-    let script = "cp -a sparse new-sparse; cp -a program new-program; touch -d 2001-01-01 new-*";
+    let script = "cp -a sparse new-sparse; cp -a program new-program; mv new-program shared; touch -d 2001-01-01 new-*";
     let change = |script| {
         output_of(
             Command::new("sh")
@@ -151,6 +170,8 @@ fn every_copy_of_a_volume_keeps_its_files_and_attributes() {
     );
     change("touch plain");
     contains_all(&all_output(host, &deploy), &["No changes"]);
+    let elsewhere = all_output(cluster.host(1), &format!("deploy -f {file} --plan"));
+    assert!(!elsewhere.contains("new content"), "{elsewhere}");
 
     let (first, original) = (find("shop_data"), host.path("original"));
     fill(&first);

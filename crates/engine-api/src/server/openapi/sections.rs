@@ -308,10 +308,10 @@ fn deployments() -> Vec<Operation> {
                 "copy",
                 "An image of files that replaces the body and digest.",
             )
-            .optional::<u64>(
+            .optional::<bool>(
                 "times",
-                "The length of a JSON list that precedes the archive, with `null` or \
-                 `[[SECONDS, NANOSECONDS], HAS_HOLES]` for each member. The digest omits it.",
+                "Stores a second image of an archive that was received before. The body is then \
+                 a JSON list with `null` or `[[SECONDS, NANOSECONDS], HAS_HOLES]` for each member.",
             )
             .accepts(TAR)
             .returns(200, json::<wire::Committed>()),

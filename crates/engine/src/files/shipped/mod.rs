@@ -448,9 +448,10 @@ impl Shipped {
         };
         fs::chownat(&parent, UNFINISHED, user, group, AtFlags::SYMLINK_NOFOLLOW)?;
         if let Some(made) = made {
-            fs::fchmod(&made, mode)?;
             // No container can change the staging directory, so its paths are safe to use.
             let staged = std::fs::read_link(format!("/proc/self/fd/{}", source.as_raw_fd()))?;
+            remove_inherited_acls(&made, &staged)?;
+            fs::fchmod(&made, mode)?;
             for (name, value) in shoal_fs::attributes::read(&staged)? {
                 fs::fsetxattr(&made, &name[..], &value, fs::XattrFlags::empty())?;
             }
@@ -458,6 +459,25 @@ impl Shipped {
         }
         Ok(fs::renameat(&parent, UNFINISHED, &parent, name)?)
     }
+}
+
+/// A default ACL that the project has shipped must not open a file that has no ACL in the project.
+/// One that the service has set still applies.
+fn remove_inherited_acls(made: &File, staged: &Path) -> io::Result<()> {
+    let of_parent = shoal_fs::attributes::names(staged.parent().unwrap_or(staged))?;
+    if !of_parent
+        .iter()
+        .any(|name| name == b"system.posix_acl_default")
+    {
+        return Ok(());
+    }
+    for acl in super::pack::ACLS {
+        match fs::fremovexattr(made, acl) {
+            Ok(()) | Err(Errno::NODATA) => {}
+            Err(errno) => return Err(errno.into()),
+        }
+    }
+    Ok(())
 }
 
 fn create_unfinished(directory: &OwnedFd) -> io::Result<File> {

@@ -190,6 +190,7 @@ impl Worker {
                 container: self.container.id(),
                 user: user.transpose()?.unwrap_or((0, 0)),
                 archive: None,
+                times: None,
                 inner: Vec::new(),
             };
             self.on_volumes(move |volumes| work(&request, volumes))
@@ -258,6 +259,7 @@ impl Worker {
             container: blueprint.id,
             user: self.context.user(task, image)?,
             archive: None,
+            times: None,
             inner: self.inner_mounts(task, blueprint, mount),
         };
 
@@ -283,6 +285,7 @@ impl Worker {
         };
         let (lease, archive) = self.archive(task, path, id).await?;
         request.archive = Some(archive);
+        request.times = self.context.engine.images().project_times(&lease);
         Ok(Some((request, Some(lease))))
     }
 

@@ -222,8 +222,6 @@ pub(crate) struct Content {
     omitted: Vec<PathBuf>,
     /// The time of each entry, if they are [sent beside the archive](Self::add_times).
     pub(crate) times: Vec<Option<FileTime>>,
-    /// The content fills a new volume, so the times of an earlier upload must not be used.
-    pub(crate) is_first_fill: bool,
 }
 
 impl Content {
@@ -293,8 +291,8 @@ impl Content {
         Ok(content)
     }
 
-    /// Sends the times and holes too, except those of the files that Git tracks. Theirs differ in
-    /// each checkout, which would give the same commit another image on another manager.
+    /// Sends the times and holes too, except those of the files that Git tracks. Theirs only
+    /// tell when they were checked out.
     pub(crate) fn add_times(&mut self) {
         let Some(top) = self.entries.first().map(|top| &top.source) else {
             return;
@@ -315,8 +313,8 @@ impl Content {
         self.times = self.entries.iter().map(time).collect();
     }
 
-    /// Describes what a volume that is filled from `path` lacks.
-    pub(crate) fn losses(&self, path: &str) -> Vec<String> {
+    /// Describes what a volume that is filled or updated from `path` lacks.
+    pub(crate) fn losses(&self, path: &str, is_update: bool) -> Vec<String> {
         let mut losses = Vec::new();
         if let Some(first) = self.omitted.iter().min() {
             let (count, first) = (self.omitted.len(), first.strip_prefix(".").unwrap_or(first));
@@ -325,7 +323,13 @@ impl Content {
                 one_line(&first.to_string_lossy())
             ));
         }
-        if self.times.contains(&None) {
+        let has_more = |entry: &Entry| entry.inode.is_some() || !entry.pax_records.is_empty();
+        if is_update && self.entries.iter().any(has_more) {
+            losses.push(format!(
+                "Send the changed files of {path} without their hard links, and keep the extended attributes of the others"
+            ));
+        }
+        if !is_update && self.times.contains(&None) {
             losses.push(format!(
                 "Give the files of {path} that Git tracks the time of this deployment, and no holes"
             ));

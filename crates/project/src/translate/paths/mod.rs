@@ -21,7 +21,7 @@ mod versions;
 use std::{collections::BTreeMap, path::Path};
 
 use shoal_compose::Loaded;
-use shoal_types::project_files::{IMAGE_LABEL, PATH_LABEL, Update};
+use shoal_types::project_files::{IMAGE_LABEL, PATH_LABEL, TIMELESS_LABEL, Update};
 
 use self::{
     content::{Content, DEFAULT_MAX_BYTES, ReadError},
@@ -171,9 +171,10 @@ fn convert(loaded: &mut Loaded, stack: &Stack<'_>, earlier: &Earlier) -> Uploads
         if options.keeps_attributes && !options.is_sent_once && !earlier.is_checkout {
             content.add_times();
         }
-        content.is_first_fill = options.keeps_attributes && !exists;
-        if content.is_first_fill {
-            report.plan_notes.extend(content.losses(&source.path));
+        if options.keeps_attributes {
+            report
+                .plan_notes
+                .extend(content.losses(&source.path, exists));
         }
         let is_updated = matches!(kind, Kind::Data { volume, .. } if rules.contains_key(volume));
         if let Some(warning) = warning(source, kind, earlier).filter(|_| !is_updated) {
@@ -357,22 +358,32 @@ impl Uploads {
                 desired,
                 path,
                 shoal_image_name::digest::Digest::of(content.size().as_bytes()).as_str(),
+                None,
             );
         }
     }
 }
 
-/// Sets the files image of all mounts of `path`.
-pub fn pin(desired: &mut Desired, path: &str, id: &str) {
+/// Sets the files image of all mounts of `path`, and returns its ID. `content` is the image without
+/// times. A mount that already has that content keeps its image, because times replace no task.
+pub fn pin(desired: &mut Desired, path: &str, content: &str, timed: Option<&str>) -> String {
     let services = desired.services.iter_mut();
     let mounts = services.flat_map(|service| &mut service.spec.container_mut().mounts);
-    for options in mounts.filter_map(|mount| mount.volume_options.as_mut()) {
-        if options
-            .labels
-            .get(PATH_LABEL)
-            .is_some_and(|other| other == path)
+    let all = mounts.filter_map(|mount| Some(&mut mount.volume_options.as_mut()?.labels));
+
+    let mut pinned = timed.unwrap_or(content).to_owned();
+    for labels in all.filter(|labels| labels.get(PATH_LABEL).is_some_and(|own| own == path)) {
+        let is_content = |key| labels.get(key).is_some_and(|id| id == content);
+        if let Some(id) = labels.get(IMAGE_LABEL)
+            && (is_content(IMAGE_LABEL) || is_content(TIMELESS_LABEL))
         {
-            options.labels.insert(IMAGE_LABEL.to_owned(), id.to_owned());
+            pinned.clone_from(id);
+            continue;
         }
+
+        labels.insert(IMAGE_LABEL.to_owned(), timed.unwrap_or(content).to_owned());
+        labels.remove(TIMELESS_LABEL);
+        labels.extend(timed.map(|_| (TIMELESS_LABEL.to_owned(), content.to_owned())));
     }
+    pinned
 }

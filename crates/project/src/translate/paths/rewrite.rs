@@ -7,7 +7,7 @@ use std::{
 
 use shoal_compose::{Loaded, Mount, Project};
 use shoal_types::project_files::{
-    IMAGE_LABEL, MIGRATED_LABEL, PATH_LABEL, SINGLE_FILE, UPDATE_LABEL,
+    IMAGE_LABEL, MIGRATED_LABEL, PATH_LABEL, SINGLE_FILE, TIMELESS_LABEL, UPDATE_LABEL,
 };
 
 use super::{
@@ -108,7 +108,7 @@ fn volume_mount(
     {
         label(PATH_LABEL, root);
         // Dropping a label would replace the tasks.
-        for key in [IMAGE_LABEL, CONTENT_LABEL, MIGRATED_LABEL] {
+        for key in [IMAGE_LABEL, TIMELESS_LABEL, CONTENT_LABEL, MIGRATED_LABEL] {
             if let Some(value) = earlier.label_of(volume, key) {
                 label(key, value);
             }

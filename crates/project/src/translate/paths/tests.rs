@@ -67,7 +67,12 @@ fn deploy(text: &str, files: &[(&str, u64)], earlier: &Earlier) -> Result<Deploy
     let uploads = convert(&mut loaded, &STACK, earlier);
     let mut desired = Desired::of(&mut loaded, &STACK)?;
     for (path, content) in uploads.0 {
-        pin(&mut desired, &path, content.digest().unwrap().as_str());
+        pin(
+            &mut desired,
+            &path,
+            content.digest().unwrap().as_str(),
+            None,
+        );
     }
     Ok(Deployed {
         specs: desired

@@ -47,14 +47,17 @@ pub(crate) async fn store(
 
     let files = identity(&backend, &caller, &query, query.text("digest"))?;
     let images = backend.engine.images();
-    let times = if query.has("times") {
-        query.text("times").parse().map_err(|_| {
-            ApiError::bad_request("times must be a number of bytes").with_field("times")
-        })?
+    let stored = if query.flag("times") {
+        let content = images.claim_project_files(&files).await;
+        let content = content.and_then(|id| images.get(id.as_str()).ok());
+        let content =
+            content.ok_or_else(|| ApiError::not_found("archive", files.digest.as_str()))?;
+        images
+            .store_project_times(files, &content, reader(body))
+            .await
     } else {
-        0
+        images.store_project_files(files, reader(body)).await
     };
-    let stored = images.store_project_files(files, times, reader(body)).await;
     let id = stored.map_err(|error| ApiError::bad_request(error_chain(&error)))?;
     Ok(Json(wire::Committed { id: id.to_string() }))
 }
@@ -84,7 +87,7 @@ async fn copy(
 
     let files = identity(backend, caller, query, hasher.finish().as_str())?;
     let archive = File::open(&path).await.map_err(unreadable)?;
-    let stored = images.store_project_files(files, 0, archive).await;
+    let stored = images.store_project_files(files, archive).await;
     let id = stored.map_err(|error| ApiError::bad_request(error_chain(&error)))?;
     Ok(Json(wire::Committed { id: id.to_string() }))
 }

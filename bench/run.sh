@@ -63,7 +63,7 @@ echo "bench/run.sh: downloading the peers" >&2
 peers=(docker.io docker-cli docker-buildx docker-registry crun runc iptables busybox-static)
 [ -z "$cluster" ] || peers+=(etcd-server)
 ! { wants router || wants latency; } || peers+=(nginx haproxy nghttp2-client)
-! { wants forward || wants deploy || wants round-trips || wants push || wants polling; } || peers+=(openssh-server openssh-client)
+! { wants forward || wants deploy || wants round-trips || wants push || wants polling || wants sweep; } || peers+=(openssh-server openssh-client)
 ! wants bodies || peers+=(nginx nghttp2-client)
 unpack_peers "$work/tools" "${peers[@]}"
 
@@ -83,6 +83,11 @@ fi
 if [ -n "$case" ] && wants projects; then
     for program in restic curl; do
         command -v $program >/dev/null || die "the projects case needs $program: apt-get install $program"
+    done
+fi
+if wants sweep; then
+    for program in restic btrfs curl git; do
+        command -v $program >/dev/null || die "the sweep needs $program: run tests/run.sh --prepare, or choose other cases with --case"
     done
 fi
 if wants storage || wants rehearsal; then

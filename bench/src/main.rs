@@ -79,6 +79,8 @@ struct Options {
     json: Option<PathBuf>,
     #[command(flatten)]
     projects: cluster::projects::Options,
+    #[command(flatten)]
+    sweep: cluster::sweep::Options,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -392,6 +394,7 @@ async fn several_nodes(options: &Options, report: &mut Report) -> Result<()> {
         cases: options.case.clone(),
         quick: options.quick,
         projects: options.projects.clone(),
+        sweep: options.sweep.clone(),
         tools,
     };
     cluster::measure(&plan, report).await;

@@ -1,8 +1,9 @@
 //! Reads process information from `/proc` in the outermost PID namespace.
 
-use std::{collections::BTreeSet, fs, path::PathBuf, time::Duration};
+use std::{collections::BTreeSet, fs, io, path::PathBuf, time::Duration};
 
 use anyhow::{Context, Result};
+use nix::{time::clock_getcpuclockid, unistd::Pid};
 
 /// One process's `/proc` directory.
 fn proc(pid: u32, file: &str) -> PathBuf {
@@ -17,10 +18,17 @@ fn all() -> impl Iterator<Item = u32> {
 
 /// Returns the processes in the PID namespace of `init`, excluding nested namespaces and `init` itself.
 pub(crate) fn in_namespace_of(init: u32) -> Result<Vec<u32>> {
-    let wanted = fs::read_link(proc(init, "ns/pid")).context("the sandbox is not running")?;
+    in_namespaces_of(&[init])
+}
+
+/// Like [`in_namespace_of`], for several namespaces.
+pub(crate) fn in_namespaces_of(inits: &[u32]) -> Result<Vec<u32>> {
+    let namespace = |pid: &u32| fs::read_link(proc(*pid, "ns/pid"));
+    let wanted: io::Result<Vec<_>> = inits.iter().map(namespace).collect();
+    let wanted = wanted.context("the sandbox is not running")?;
     Ok(all()
-        .filter(|pid| *pid != init)
-        .filter(|pid| fs::read_link(proc(*pid, "ns/pid")).is_ok_and(|found| found == wanted))
+        .filter(|pid| !inits.contains(pid))
+        .filter(|pid| namespace(pid).is_ok_and(|found| wanted.contains(&found)))
         .collect())
 }
 
@@ -107,6 +115,15 @@ pub(crate) fn children_time(pids: &[u32]) -> Duration {
 /// Returns the total CPU time of these processes. A process that has exited counts as zero.
 pub(crate) fn cpu_time_of(pids: &[u32]) -> Duration {
     pids.iter().filter_map(|pid| cpu_time(*pid).ok()).sum()
+}
+
+/// Like [`cpu_time_of`], with the scheduler's resolution.
+pub(crate) fn exact_time(pids: &[u32]) -> Duration {
+    let times = pids.iter().filter_map(|pid| {
+        let clock = clock_getcpuclockid(Pid::from_raw(i32::try_from(*pid).ok()?));
+        clock.ok()?.now().ok()
+    });
+    times.map(Duration::from).sum()
 }
 
 /// Returns the CPU time of the running threads of these processes, with the scheduler's resolution.

@@ -4,6 +4,7 @@
 
 mod agents;
 mod alert;
+mod chain;
 mod creates;
 mod delay_line;
 mod deploy;
@@ -28,8 +29,10 @@ pub(crate) mod projects;
 mod rehearsal;
 mod router;
 mod scale;
+mod shell;
 mod ssh;
 mod storage;
+pub(crate) mod sweep;
 mod tasks;
 mod traffic;
 mod volume;
@@ -110,6 +113,10 @@ pub(crate) enum Case {
     Agents,
     /// The round trips of an unchanged deployment with a token.
     RoundTrips,
+    /// Changes to a chain of healthy services, compared with Docker Compose.
+    Chain,
+    /// Every command and page view at two sizes; see --commands.
+    Sweep,
     /// Many complete projects on three managers; see --rows. It runs only if it is named.
     Projects,
 }
@@ -143,6 +150,7 @@ pub(crate) struct Plan {
     pub(crate) cases: Vec<Case>,
     pub(crate) quick: bool,
     pub(crate) projects: projects::Options,
+    pub(crate) sweep: sweep::Options,
 }
 
 impl Plan {
@@ -290,6 +298,8 @@ async fn in_own_swarm(case: Case, plan: &Plan, side: &Side, report: &mut Report)
         Case::Deploy => deploy::measure(plan, side, report).boxed_local(),
         Case::RoundTrips => deploy::measure_round_trips(plan, side, report).boxed_local(),
         Case::Projects => projects::measure(plan, side, report).boxed_local(),
+        Case::Chain => chain::measure(plan, side, report).boxed_local(),
+        Case::Sweep => sweep::measure(plan, side, report).boxed_local(),
         Case::Distance => distance::measure(plan, side, report).boxed_local(),
         Case::Scale => scale::measure(plan, side, report).boxed_local(),
         Case::Forward => forward::measure(plan, side, report).boxed_local(),
@@ -396,6 +406,8 @@ async fn one_swarm(
             | Case::Deploy
             | Case::RoundTrips
             | Case::Projects
+            | Case::Chain
+            | Case::Sweep
             | Case::Distance
             | Case::Scale
             | Case::Forward

@@ -101,8 +101,21 @@ impl Report {
 
     /// Formats the report as Markdown.
     pub(crate) fn table(&self) -> String {
-        let mut text = format!("{}\n\nPeers: {}.\n\n", self.machine, self.peers.join(", "));
-        text.push_str("| case | Shoal median (min–max) | peer median (min–max) | ratio | n |\n");
+        let mut text = format!("{}\n\nPeers: {}.\n", self.machine, self.peers.join(", "));
+        if !self.rows.is_empty() {
+            self.write_rows(&mut text);
+        }
+        for note in &self.notes {
+            let _ = writeln!(text, "\nNot measured: {note}");
+        }
+        for text_of_other in &self.appendix {
+            let _ = writeln!(text, "\n{text_of_other}");
+        }
+        text
+    }
+
+    fn write_rows(&self, text: &mut String) {
+        text.push_str("\n| case | Shoal median (min–max) | peer median (min–max) | ratio | n |\n");
         text.push_str("|---|---|---|---|---|\n");
         for row in &self.rows {
             let n = match (row.ours, row.peer) {
@@ -124,13 +137,6 @@ impl Report {
             );
         }
         text.push_str("\nThe ratio compares the medians, or is the median of the rounds' ratios in paired cases. Above 1 means that Shoal is better.\n");
-        for note in &self.notes {
-            let _ = writeln!(text, "\nNot measured: {note}");
-        }
-        for text_of_other in &self.appendix {
-            let _ = writeln!(text, "\n{text_of_other}");
-        }
-        text
     }
 
     pub(crate) fn write_json(&self, path: &Path) -> Result<()> {

@@ -48,6 +48,9 @@ pub(super) async fn measure(plan: &Plan, side: &Side, report: &mut Report) -> Re
     let worlds = SCALES.map(|scale| World::create(plan, side, scale));
     let mut worlds = on_both(worlds).await.context("set-up")?;
 
+    let docker = worlds[0].shell.run("docker --version").await?;
+    report.peers.push(docker.trim().to_owned());
+
     let manual = worlds[0].shell.run("shoal manual").await?;
     for command in tree::uncovered(&tree::leaves(&manual), &steps::all()) {
         report.note(format!("`shoal {command}` has no step in the sweep"));

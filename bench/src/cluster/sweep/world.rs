@@ -125,7 +125,6 @@ impl<'a> World<'a> {
         let (Target::Command(name), false) = (step.target, step.is_shoal_only) else {
             return Ok(false);
         };
-        self.plan.tools.find("docker")?;
         let mut help = self.shell.start(&format!("docker {name} --help"))?;
         help.wait().await?;
         Ok(is_usage_of(&help.output(), name))

@@ -2,6 +2,10 @@
 
 use crate::cluster::sweep::step::{Step, command};
 
+/// Offers a request in a FIFO that stays open. At the end of the input, the response may be lost.
+const REQUEST: &str = r"mkfifo request$N; exec >/dev/null 2>&1
+    (printf 'GET /_ping HTTP/1.1\r\nHost: shoal\r\n\r\n'; exec sleep 60) >request$N &";
+
 pub(super) fn views() -> Vec<Step> {
     vec![
         command("version", ""),
@@ -11,11 +15,9 @@ pub(super) fn views() -> Vec<Step> {
         command("status", "").exits_with(&[0, 1]),
         command("doctor", ""),
         command("system df", ""),
-        command("system dial-stdio", "<request")
-            .before(r"printf 'GET /_ping HTTP/1.0\r\nHost: shoal\r\n\r\n' >request")
-            .prints("200 OK")
-            // The Docker CLI exits at the end of its input, before the response.
-            .shoal_only(),
+        command("system dial-stdio", "<request$N")
+            .before(REQUEST)
+            .until("200 OK"),
         command("events", "--since 1 --until $VALUE").before("date +%s"),
         command("node ls", "").prints("node2"),
         command("node inspect", "node2"),

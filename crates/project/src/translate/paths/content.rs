@@ -137,40 +137,45 @@ pub(crate) fn is_ignored(path: &Path, local: &Local) -> Result<bool, String> {
     else {
         return Ok(false);
     };
-    // Git refuses a path that leads through a link, or from outside into a submodule.
-    let here = Path::new(".");
-    let (directory, sample): (_, Vec<_>) = match local {
-        Local::Directory(files) if !path.is_symlink() => {
+    let name = Path::new(".").join(path.file_name().unwrap_or_default());
+    let sample = |below: &Path| match local {
+        Local::Directory(files) => {
             let sampled = files.iter().take(SAMPLED_FILES);
-            (path, sampled.map(|file| here.join(file)).collect())
+            sampled.map(|file| below.join(file)).collect()
         }
-        _ => (
-            parent,
-            vec![here.join(path.file_name().unwrap_or_default())],
-        ),
+        _ => vec![below.to_owned()],
     };
 
-    let mut git = Command::new("git");
-    git.args(["-c", "core.fsmonitor=false", "check-ignore", "--"])
-        .args(&sample);
-    let output = git.current_dir(directory).stdin(Stdio::null()).output();
-    // The exit status 1 means that no file is ignored.
-    let error = match output {
-        Ok(output) if matches!(output.status.code(), Some(0 | 1)) => {
-            return Ok(String::from_utf8_lossy(&output.stdout).lines().count() == sample.len());
-        }
-        Ok(output) => {
-            let text = String::from_utf8_lossy(&output.stderr);
-            one_line(text.lines().next().unwrap_or_default()).into_owned()
-        }
-        Err(error) => format!("failed to run git: {error}"),
-    };
+    // Git refuses a path that leads through a link or into a submodule, and needs a repository.
+    let answer = ignores_all(parent, &sample(&name))
+        .or_else(|_| ignores_all(parent, std::slice::from_ref(&name)))
+        .or_else(|error| {
+            if path != root {
+                return Err(error);
+            }
+            ignores_all(path, &sample(Path::new(".")))
+        });
 
     let mut directories = path.ancestors().take_while(|own| own.starts_with(root));
     if directories.any(|own| own.join(".gitignore").exists()) {
-        return Err(error);
+        return answer;
     }
-    Ok(false)
+    Ok(answer.unwrap_or(false))
+}
+
+fn ignores_all(directory: &Path, paths: &[PathBuf]) -> Result<bool, String> {
+    let mut git = Command::new("git");
+    git.args(["-c", "core.fsmonitor=false", "check-ignore", "--"])
+        .args(paths);
+    let output = git.current_dir(directory).stdin(Stdio::null()).output();
+    let output = output.map_err(|error| format!("failed to run git: {error}"))?;
+
+    // The exit status 1 means that no path is ignored.
+    if matches!(output.status.code(), Some(0 | 1)) {
+        return Ok(String::from_utf8_lossy(&output.stdout).lines().count() == paths.len());
+    }
+    let errors = String::from_utf8_lossy(&output.stderr);
+    Err(one_line(errors.lines().next().unwrap_or_default()).into_owned())
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -468,4 +473,29 @@ pub(crate) fn project_owner(loaded: &Loaded) -> (u32, u32) {
         .find(|path| !loaded.attributes.contains_key(*path))
         .and_then(|path| path.metadata().ok());
     found.map_or((0, 0), |found| platform::file_owner(&found))
+}
+
+#[cfg(all(test, unix))]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn git_decides_about_links_nested_repositories_and_the_root() {
+        let root = tempfile::tempdir().unwrap();
+        let script = "git init -q; git init -q nested; mkdir kept; ln -s kept linked
+            touch kept/a nested/a; printf 'linked\\nnested/*\\n' >.gitignore";
+        let mut shell = Command::new("sh");
+        shell.args(["-ec", script]).current_dir(&root);
+        assert!(shell.status().unwrap().success());
+
+        for (name, expected) in [
+            ("kept", false),
+            ("linked", true),
+            ("nested", true),
+            ("", false),
+        ] {
+            let path = path_clean::clean(root.path().join(name));
+            assert_eq!(is_ignored(&path, &survey(&path)), Ok(expected), "{name}");
+        }
+    }
 }

@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use futures_util::{FutureExt as _, StreamExt as _, future::BoxFuture, stream::FuturesUnordered};
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, timeout_at};
 
 /// How long a server may be silent before all others are tried as well. A login takes 14 round trips.
 const HEAD_START: Duration = Duration::from_secs(2);
@@ -83,19 +83,25 @@ impl<'a, A: Clone + PartialEq + Send + 'a, T: Send + 'a> Race<'a, A, T> {
                 .answers
                 .iter()
                 .any(|(own, answer)| others.contains(own) && (self.is_usable)(answer));
-            let given_up_at = self.answered_at.filter(|_| has_other && !is_patient);
+            let answered_at = self.answered_at.filter(|_| has_other && !is_patient);
+            let given_up_at = answered_at.map(|at| at + GRACE);
 
-            // All three are cancel-safe: the attempts stay in `running`.
-            tokio::select! {
-                biased;
-                Some(answer) = self.running.next() => {
+            // A timeout loses nothing, because the attempts stay in `running`.
+            let next = self.running.next();
+            let next = match given_up_at.or(others_at) {
+                Some(deadline) => timeout_at(deadline, next).await,
+                None => Ok(next.await),
+            };
+            match next {
+                Ok(answer) => {
+                    let answer = answer?;
                     if (self.is_usable)(&answer.1) {
                         self.answered_at.get_or_insert_with(Instant::now);
                     }
                     self.answers.push(answer);
                 }
-                () = until(given_up_at.map(|at| at + GRACE)) => return None,
-                () = until(others_at) => {
+                Err(_) if given_up_at.is_some() => return None,
+                Err(_) => {
                     others_at = None;
                     for other in others {
                         self.start(other);
@@ -103,13 +109,6 @@ impl<'a, A: Clone + PartialEq + Send + 'a, T: Send + 'a> Race<'a, A, T> {
                 }
             }
         }
-    }
-}
-
-async fn until(time: Option<Instant>) {
-    match time {
-        Some(time) => sleep_until(time).await,
-        None => std::future::pending().await,
     }
 }
 

@@ -81,7 +81,7 @@ impl Engine {
         let (asked, name) = (request.request.clone(), network.clone());
         let links = self.find_links(&request.links, std::slice::from_ref(&next))?;
         next.links.clone_from(&links);
-        let engine = self.clone();
+        let (engine, before) = (self.clone(), entry.observed());
         let changed = self.inner.change(&entry, move |desired| {
             engine.resolve_missing(desired);
             // The network may have been removed and created again, with another ID.
@@ -128,7 +128,7 @@ impl Engine {
                 .iter()
                 .any(|attachment| is_in(attachment, &id))
         };
-        let joined = settled(&entry, has_joined).await;
+        let joined = settled(&entry, &before, has_joined).await;
         if joined.is_err() {
             self.leave(&entry, &id).await?;
         }
@@ -186,7 +186,7 @@ impl Engine {
                 .iter()
                 .any(|attachment| is_in(attachment, &membership.network))
         };
-        settled(&entry, has_left).await
+        settled(&entry, &observed, has_left).await
     }
 
     /// Finds a membership by the name that its network had when the container was connected.
@@ -242,15 +242,20 @@ fn is_in(attachment: &Attachment, network: &str) -> bool {
     attachment.network == network || attachment.requested_as == network
 }
 
-/// Waits until the condition holds, the container stops, or its worker reports an error.
-async fn settled(entry: &Entry, condition: impl Fn(&Observed) -> bool) -> Result<(), EngineError> {
+/// Waits until the condition holds, the container stops, or its worker reports a new error.
+///
+/// `before` must precede the request. The worker can fail before this wait starts, and its error
+/// would then count as an old one.
+async fn settled(
+    entry: &Entry,
+    before: &Observed,
+    condition: impl Fn(&Observed) -> bool,
+) -> Result<(), EngineError> {
     let mut observed = entry.observed.subscribe();
-    // An error from before this request does not count.
-    let before = entry.observed().last_error.clone();
     let is_over = |observed: &Arc<Observed>| {
         observed.pid == 0
             || condition(observed)
-            || !observed.last_error.is_empty() && observed.last_error != before
+            || !observed.last_error.is_empty() && observed.last_error != before.last_error
     };
     match observed.wait_for(is_over).await {
         Ok(observed) if observed.pid != 0 && !condition(&observed) => {

@@ -64,7 +64,6 @@ pub use shoal_fs::{remove_tree, tree_size};
 pub use shoal_process::{is_in_user_namespace, mapped_groups, mapped_owner};
 pub use state::{ContainerState, ExecOutcome, ExitStatus, Phase, Started, Stream};
 pub use supervisor::supervisor_main;
-pub use sys::file::start_writeback;
 pub use sys::mount::kernel_is_new_enough;
 pub use sys::process::signal;
 pub use sys::terminal::TerminalSize;

@@ -13,7 +13,6 @@
 
 pub(crate) mod bpf;
 pub(crate) mod fdpass;
-pub(crate) mod file;
 pub(crate) mod memory;
 pub(crate) mod mount;
 pub(crate) mod process;

@@ -19,7 +19,6 @@ use std::{
 };
 
 use rustix::fs::{CWD, FileType, Mode};
-use shoal_runtime::start_writeback;
 
 use super::{
     channel::Channel,
@@ -277,8 +276,8 @@ impl Receiver<'_> {
             }
             write_block(&file, offset, block, is_sparse).map_err(at(path))?;
             if block.len() as u64 == BLOCK_SIZE {
-                // The disk works while the next blocks arrive. The flush at the end of the pass reports any error.
-                let _ = start_writeback(&file, offset, BLOCK_SIZE);
+                // The disk works while the next blocks arrive.
+                shoal_fs::start_writeback(&file);
             }
         }
     }

@@ -16,6 +16,7 @@ mod hasher;
 mod local;
 mod lookahead;
 mod message;
+mod pages;
 mod passes;
 mod receive;
 mod send;

@@ -17,7 +17,10 @@ use nix::sys::statfs::{self, FsType};
 use rustix::fs::{self, AtFlags, FileType, Stat};
 use shoal_types::Timestamp;
 
-use super::lookahead::{Version, version};
+use super::{
+    lookahead::{Version, version},
+    pages::Pages,
+};
 use crate::{
     clock,
     files::root::{join, names, open_below},
@@ -36,6 +39,7 @@ const COARSE_TICK: Duration = Duration::from_secs(2);
 pub(crate) struct Baseline {
     pub(super) id: u64,
     pub(super) root: Sent,
+    pub(super) pages: Pages,
     pub(super) is_keyed: bool,
 }
 

@@ -18,6 +18,7 @@ use super::{
     hasher::Hasher,
     lookahead::Lookahead,
     message::{Attributes, Inventory, Update},
+    pages::Pages,
     send::{Entry, Sender, read_inventory},
     tree::read_attributes,
 };
@@ -56,14 +57,20 @@ pub(crate) fn send_baseline(
     };
     let is_keyed = first.is_none();
 
+    let mut pages = Pages::new();
     let mut sender = Sender::new(channel, root, false);
-    sender.trust = Some(trust);
+    (sender.trust, sender.new_pages) = (Some(trust), Some(&mut pages));
     sender.inventory = read_inventory(sender.channel, first)?;
     let entries = Some(sender.entries(&directory.into(), &[], 0)?);
     sender.finish(|| Ok(()))?;
 
     let root = Sent { version, entries };
-    Ok(Baseline { id, root, is_keyed })
+    Ok(Baseline {
+        id,
+        root,
+        pages,
+        is_keyed,
+    })
 }
 
 /// Runs a final pass. It covers only the changes since `baseline`, if the receiver still has that.
@@ -91,6 +98,9 @@ pub(crate) fn send_changes(
         .directory(&directory, &[], &baseline.root)
         .map_err(at(root))?;
 
+    sender.old_pages = Some(&baseline.pages);
+    scan.outdated
+        .retain(|path| baseline.pages.of(path).is_none());
     for path in &scan.outdated {
         sender.channel.send(&Some(path))?;
     }

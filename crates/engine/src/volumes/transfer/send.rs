@@ -10,7 +10,10 @@ use std::{
     io,
     os::{
         fd::OwnedFd,
-        unix::{ffi::OsStrExt, fs::MetadataExt},
+        unix::{
+            ffi::OsStrExt,
+            fs::{FileExt as _, MetadataExt},
+        },
     },
     path::{Path, PathBuf},
 };
@@ -25,12 +28,16 @@ use super::{
     error::{TransferError, at},
     lookahead::{Lookahead, version},
     message::{Attributes, BLOCK_SIZE, Budget, DEPTH_LIMIT, Digests, Inventory, Update},
+    pages::{Comparison, FilePages, Pages},
     tree::{next_block, read_attributes, read_block},
 };
 use crate::{
     clock,
     files::root::{by_number, join, names, open_below, reopen},
 };
+
+/// The number of blocks that are compared between two messages.
+const BATCH: usize = 128;
 
 /// `first` is the first message, if it has already been received.
 pub(super) fn read_inventory(
@@ -68,6 +75,9 @@ pub(super) struct Sender<'a> {
     pub(super) is_final: bool,
     /// Set if the pass records a baseline.
     pub(super) trust: Option<Trust>,
+    pub(super) new_pages: Option<&'a mut Pages>,
+    /// Set if the pass builds on a baseline.
+    pub(super) old_pages: Option<&'a Pages>,
     /// A change after this time fails the pass.
     pub(super) still_since: Option<Timestamp>,
     pub(super) inventory: HashMap<Vec<u8>, Digests>,
@@ -106,6 +116,8 @@ impl<'a> Sender<'a> {
             root,
             is_final,
             trust: None,
+            new_pages: None,
+            old_pages: None,
             still_since: None,
             inventory: HashMap::new(),
             originals: HashMap::new(),
@@ -262,12 +274,29 @@ impl<'a> Sender<'a> {
             size,
             is_sparse: shoal_fs::attributes::has_holes(before),
         })?;
+        let sent = match self.old_pages.and_then(|pages| pages.of(path)) {
+            Some(comparison) => self.changed_pages(&file, size, comparison, &full_path),
+            None => self.blocks(&file, before, path),
+        };
+
+        // A change also explains a failed read.
+        let after = file.metadata().map_err(at(&full_path))?;
+        if self.is_final && version(before) != version(&after) {
+            return Err(TransferError::Changed(full_path));
+        }
+        sent
+    }
+
+    /// Sends the blocks that differ from the receiver's inventory.
+    fn blocks(&mut self, file: &File, before: &Metadata, path: &[u8]) -> Result<(), TransferError> {
+        let (size, full_path) = (before.len(), self.full_path(path));
         let mut theirs = self.inventory.remove(path).unwrap_or_default();
         let known = self.lookahead.take(before);
+        let mut recorded = (size >= BLOCK_SIZE && before.nlink() == 1).then(FilePages::new);
         let mut from = 0;
         loop {
             // A hole is skipped, unless the receiver has data there.
-            let ours = next_block(&file, from).map_err(at(&full_path))?;
+            let ours = next_block(file, from).map_err(at(&full_path))?;
             let next = ours.into_iter().chain(theirs.keys().next().copied()).min();
             let Some(offset) = next.filter(|offset| *offset < size) else {
                 break;
@@ -275,15 +304,48 @@ impl<'a> Sender<'a> {
             let digest = theirs.remove(&offset);
             if digest.is_some() && digest.as_ref() == known.get(&offset) {
                 self.channel.send(&Update::Unchanged)?;
+                recorded = None;
             } else {
-                read_block(&file, offset, size, &mut self.block).map_err(at(&full_path))?;
+                read_block(file, offset, size, &mut self.block).map_err(at(&full_path))?;
                 self.send_block(offset, digest)?;
+                // If the file has shrunk, the rest of the receiver's block is unknown.
+                let is_whole = self.block.len() as u64 == BLOCK_SIZE.min(size - offset);
+                recorded = (recorded.filter(|_| is_whole))
+                    .and_then(|own| self.new_pages.as_ref()?.add_block(own, offset, &self.block));
             }
             from = offset + BLOCK_SIZE;
         }
-        let after = file.metadata().map_err(at(&full_path))?;
-        if self.is_final && version(before) != version(&after) {
-            return Err(TransferError::Changed(full_path));
+
+        if let (Some(pages), Some(recorded)) = (&mut self.new_pages, recorded) {
+            pages.insert(path, recorded);
+        }
+        Ok(())
+    }
+
+    /// Sends the pages that have changed since the live pass.
+    fn changed_pages(
+        &mut self,
+        file: &File,
+        size: u64,
+        comparison: Comparison<'_>,
+        path: &Path,
+    ) -> Result<(), TransferError> {
+        for batch in comparison
+            .blocks(file, size)
+            .map_err(at(path))?
+            .chunks(BATCH)
+        {
+            for range in comparison
+                .differences(file, size, batch)
+                .map_err(at(path))?
+            {
+                let length = usize::try_from(range.end - range.start).unwrap_or_default();
+                self.block.resize(length, 0);
+                file.read_exact_at(&mut self.block, range.start)
+                    .map_err(at(path))?;
+                self.send_block(range.start, None)?;
+            }
+            self.channel.send(&Update::Unchanged)?;
         }
         Ok(())
     }

@@ -113,3 +113,53 @@ fn unchanged_files_are_skipped_only_if_both_sides_have_the_same_baseline() {
         assert_eq!(fs::read(&copy).unwrap() == b"skip", skips, "{theirs:?}");
     }
 }
+
+#[test]
+fn writes_holes_and_new_sizes_of_large_files_converge() {
+    let from = tempdir().unwrap();
+    let mut rng = StdRng::seed_from_u64(1);
+    let mut change = |index: usize| {
+        let (path, size) = (from.path().join(index.to_string()), 3 * BLOCK_SIZE);
+        let file = File::options()
+            .write(true)
+            .create(true)
+            .truncate(false)
+            .open(&path)
+            .unwrap();
+        let (offset, length) = (rng.random_range(0..size), rng.random_range(1..200_000));
+        let punch = rustix::fs::FallocateFlags::PUNCH_HOLE | rustix::fs::FallocateFlags::KEEP_SIZE;
+        match rng.random_range(0..8) {
+            0 => file.set_len(offset).unwrap(),
+            1 => rustix::fs::fallocate(&file, punch, offset / 2, 2 * BLOCK_SIZE).unwrap(),
+            2 => drop(fs::hard_link(&path, path.with_extension("link"))),
+            3 => fs::rename(&path, from.path().join((index / 2).to_string())).unwrap(),
+            _ => file
+                .write_all_at(&vec![rng.random(); length], offset)
+                .unwrap(),
+        }
+    };
+
+    (0..60).for_each(|step| change(step % 20));
+    let (to, baseline) = live_pass(&from);
+    (0..60).for_each(|step| change(step % 20));
+    final_pass(&from, &to, &baseline);
+    assert_eq!(snapshot(from.path()), snapshot(to.path()));
+}
+
+#[test]
+fn only_the_changed_pages_of_a_large_file_are_sent_again() {
+    let from = tempdir().unwrap();
+    fs::write(from.path().join("file"), vec![1; MIB]).unwrap();
+    let (to, baseline) = live_pass(&from);
+
+    let [ours, theirs] = [&from, &to].map(|side| side.path().join("file"));
+    let write = |path, offset| {
+        let file = File::options().write(true).open(path).unwrap();
+        file.write_all_at(&[2], offset).unwrap();
+    };
+    write(&ours, 0);
+    write(&theirs, BLOCK_SIZE - 1);
+    final_pass(&from, &to, &baseline);
+    let copy = fs::read(theirs).unwrap();
+    assert_eq!([copy[0], copy[1], copy[MIB - 1]], [2, 1, 2]);
+}

@@ -8,6 +8,7 @@ mod newest;
 mod poll;
 mod scratch;
 mod stored;
+mod workspace;
 
 use std::{
     collections::HashMap,
@@ -23,7 +24,7 @@ use shoal_manager::{FollowIo, Revision, projects::updates::Registries};
 use shoal_types::{
     git::{DeployKey, GitCredentials, GitError, GitErrorKind, GitSource, HostKey, Refs},
     object::{FollowedGit, Grant},
-    unattended::{CHECKOUT, GATE, Job, Outcome, Report},
+    unattended::{GATE, Job, Outcome, Report},
 };
 
 use self::{
@@ -31,6 +32,7 @@ use self::{
     git::Git,
     poll::Poller,
     scratch::Scratch,
+    workspace::{Workspace, Workspaces},
 };
 use crate::directories::{Directories, layout::FOLLOW};
 
@@ -43,8 +45,7 @@ type Result<T> = std::result::Result<T, GitError>;
 
 #[derive(Debug)]
 pub(crate) struct Runner {
-    /// Has the checkouts.
-    data: PathBuf,
+    workspaces: Workspaces,
     /// Has the keys, which must not reach a disk.
     volatile: PathBuf,
     poller: Arc<Poller>,
@@ -58,22 +59,16 @@ pub(crate) struct Runner {
 impl Runner {
     /// Removes the files that a killed daemon has left.
     pub(crate) fn open(dirs: &Directories, registries: NodeRegistries) -> Arc<Self> {
-        let (data, volatile) = (dirs.data.join(FOLLOW), dirs.exec.join(FOLLOW));
-        Scratch::remove_all(&data);
+        let volatile = dirs.exec.join(FOLLOW);
         Scratch::remove_all(&volatile);
         Arc::new(Self {
-            data,
+            workspaces: Workspaces::open(dirs.data.join(FOLLOW)),
             volatile,
             poller: Arc::default(),
             tails: Mutex::default(),
             registries,
             api: OnceLock::new(),
         })
-    }
-
-    async fn workspace(&self) -> Result<Scratch> {
-        let data = self.data.clone();
-        blocking(move || checkout::workspace(&data)).await
     }
 
     /// Fills `report`, which also describes the commit if that cannot be deployed.
@@ -88,19 +83,40 @@ impl Runner {
             return Err(GitErrorKind::Local.error("the manager is still starting"));
         };
         let api = api.clone().for_follower(&job.stack, grant.clone());
-        let work = self.workspace().await?;
-        let root = work.join(checkout::ROOT);
-
         let Some(git) = git else {
+            let work = self.workspaces.create().await?;
+            let root = work.join(workspace::ROOT);
             return self.start(&root, &mut job, &api, None, report).await;
         };
+
+        // After an error, the workspace is removed with whatever Git has left in it.
+        let mut work = self.workspaces.take(&job.stack, &git.source.url).await?;
+        self.check_out(&mut job, (&api, &grant), git, &mut work, report)
+            .await?;
+        if job.wanted.is_empty() {
+            let added = git.stored.keys().cloned().collect();
+            self.workspaces.keep(work, added).await;
+        }
+        Ok(())
+    }
+
+    /// Deploys a commit of `git`, unless that is unnecessary.
+    async fn check_out(
+        &self,
+        job: &mut Job,
+        (api, grant): (&Api, &Grant),
+        git: &FollowedGit,
+        workspace: &mut Workspace,
+        report: &mut Report,
+    ) -> Result<()> {
+        let (work, unpacked) = (&*workspace.directory, &mut workspace.unpacked);
         let revision = Revision {
             source: &git.source,
             credentials: &git.credentials,
         };
         let named = Some(job.expected.as_str()).filter(|hash| job.plan_only && !hash.is_empty());
         let mut checkout =
-            Checkout::fetch(Git::new(&self.volatile, revision)?, &work, named).await?;
+            Checkout::fetch(Git::new(&self.volatile, revision)?, work, named).await?;
         let commit = report.commit.insert(checkout.commit().await?);
         if !job.expected.is_empty() && job.expected != commit.hash {
             report.outcome = Outcome::Superseded;
@@ -128,15 +144,25 @@ impl Runner {
 
         let access = Access {
             followed: revision,
-            grant: &grant,
+            grant,
             volatile: &self.volatile,
         };
-        let files = root.join(&CHECKOUT[1..]);
+        let (root, files) = (work.join(workspace::ROOT), workspace::files(work));
         for _ in 0..MAX_ROUNDS {
+            // After a round, the stored files may have given Git's directories to another user.
+            let is_stale = |own: &mut (_, _)| own.0 != checkout.layout || !job.wanted.is_empty();
+            if unpacked.take_if(is_stale).is_some() {
+                shoal_engine::on_disk(|| workspace::clear(work))
+                    .map_err(failed("store the checkout"))?;
+            }
+
             let mut round = job.clone();
-            let ids = checkout.unpack(&mut round, access).await?;
+            let (ids, bytes) = checkout
+                .unpack(&mut round, access, unpacked.is_some())
+                .await?;
+            *unpacked = Some((checkout.layout.clone(), bytes));
             shoal_engine::on_disk(|| stored::add(&files, &git.stored, &ids, &mut round))?;
-            self.start(&root, &mut round, &api, Some(git), report)
+            self.start(&root, &mut round, api, Some(git), report)
                 .await?;
             if report.wanted.is_empty() {
                 return Ok(());
@@ -144,9 +170,6 @@ impl Runner {
 
             let wanted = std::mem::take(&mut report.wanted).into_iter();
             job.wanted.extend(wanted.map(|path| (path, String::new())));
-            // The stored files may have given Git's directories to another user.
-            shoal_engine::on_disk(|| checkout::clear(&work))
-                .map_err(failed("store the checkout"))?;
         }
         Err(GitErrorKind::Unsupported.error(
             "the submodules are nested more than five levels deep: commit the inner ones as files",
@@ -207,6 +230,7 @@ impl FollowIo for Runner {
 
     fn disconnect(&self) {
         self.poller.disconnect();
+        self.workspaces.remove_all();
     }
 
     fn generate_key(&self) -> BoxFuture<'_, Result<DeployKey>> {
@@ -240,6 +264,10 @@ impl FollowIo for Runner {
         Box::pin(async move {
             let mut report = Report::default();
             match self.run(job, grant, git, &mut report).await {
+                Err(error) if error.kind == GitErrorKind::DiskFull => {
+                    self.workspaces.remove_all();
+                    return Err(error);
+                }
                 Err(error) if error.is_in_commit() => report.error = error.message,
                 result => result?,
             }

@@ -57,7 +57,7 @@ impl Runner {
             return Ok(());
         }
 
-        let work = self.workspace().await?;
+        let work = self.workspaces.create().await?;
         let mut checkout =
             Checkout::fetch(Git::new(&self.volatile, revision)?, &work, None).await?;
         (known.commit, known.inputs) = (

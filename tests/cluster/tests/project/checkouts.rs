@@ -248,3 +248,54 @@ fn content_that_git_has_not_fetched_matters_only_if_the_project_uses_it() {
         fails_with(&try_shoal(&host, SYNC), &[&cause]);
     }
 }
+
+#[test]
+fn the_kept_checkout_of_a_large_repository_equals_a_new_one() {
+    let (host, git) = start();
+    git.write("compose.yaml", &project("volumes: ['./site:/site:ro']"));
+    git.write(".gitignore", "key\n");
+    let script = |text: &str| git.shell(&host, text).success(text);
+    script(
+        "mkdir -p bulk site/old site/swap; for n in $(seq 1100); do echo $n >bulk/$n; done
+        cd site; for name in a.txt b old/c swap/d run key; do echo 1 >$name; done",
+    );
+    git.push("Add the site");
+    let flags = [
+        &BUSYBOX[..],
+        &["--store", &format!("{}/site/key", git.work().display())],
+    ]
+    .concat()
+    .join(" ");
+    let keys = serde_json::json!({"Source": git.url()});
+    let keys = host.api("POST", "/swarm/stacks/shop/follow/keys", Some(&keys));
+    git.authorize(keys["DeployKey"].as_str().unwrap());
+    script(&format!(
+        "shoal project -p shop follow $REPOSITORY -y {flags}"
+    ));
+
+    let kept = |name: &str| {
+        let pattern = format!("{}/shoal-follow/*/root/checkout/{name}", host.data_root());
+        script(&format!("stat -c '%i %z' {pattern} || true"))
+    };
+    let list = "find . | sort; find . -type f -perm -100; find . -type f | sort | xargs md5sum";
+    let push = |change: &str| {
+        script(&format!("cd site; {change}"));
+        git.push("Change the site");
+        shoal(&host, SYNC);
+        let inside = host.shoal(&["exec", "shop_web", "sh", "-c", &format!("cd /site; {list}")]);
+        assert_eq!(
+            inside,
+            script(&format!("cd site; export LC_ALL=C; {list}")),
+            "{change}"
+        );
+        assert_eq!(kept("site/key"), "");
+    };
+
+    let first = kept("bulk/1");
+    push("echo 2 >b; rm -r old swap; echo 2 >swap; chmod +x run");
+    push("rm swap b; mkdir swap; echo 3 >swap/e; ln -s swap b");
+    assert!(!first.is_empty() && kept("bulk/1") == first, "{first}");
+
+    // New attributes convert a file whose object has not changed.
+    push("echo '*.txt text eol=crlf' >../.gitattributes; printf '1\\r\\n' >a.txt");
+}

@@ -2,10 +2,9 @@
 
 mod parts;
 
-use std::{collections::BTreeMap, fs, io, path::Path, time::Duration};
+use std::{collections::BTreeMap, path::Path, time::Duration};
 
 use shoal_image_name::digest::Digest;
-use shoal_process::TOOL_USER;
 use shoal_types::{
     git::{GitError, GitErrorKind as Kind},
     object::SourceCommit,
@@ -19,7 +18,7 @@ use super::{
     Result, blocking,
     git::{Git, WORK, explain},
     printable,
-    scratch::{Scratch, create_directory},
+    workspace::{Layout, REPOSITORIES, ROOT},
 };
 
 /// The limit of the download, and that of the unpacked files.
@@ -33,40 +32,12 @@ const RESERVE: u64 = 200_000_000;
 const TIMEOUT: Duration = Duration::from_mins(10);
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
-/// The deployment's root directory, in the workspace.
-pub(super) const ROOT: &str = "root";
-
 /// Matches `..` before any comment of its line.
 const PARENT: &str = r"^(([^#]|[^#[:space:]]#+)*[^.#])?\.\.([^.]|$)";
 
 const FETCH: &str = "fetch --quiet --keep --no-tags --no-auto-gc --no-recurse-submodules";
 const LINK: &str = "120000";
-
-/// Creates a directory with an empty checkout, and room for its repository.
-pub(super) fn workspace(parent: &Path) -> io::Result<Scratch> {
-    let work = Scratch::new(parent)?;
-    // Git must not be able to replace the root with a link.
-    std::os::unix::fs::chown(&*work, Some(0), None)?;
-    create_directory(&work.join("git"), TOOL_USER)?;
-    create_root(&work)?;
-    Ok(work)
-}
-
-/// Empties the deployment's root. The downloads stay.
-pub(super) fn clear(work: &Path) -> io::Result<()> {
-    shoal_fs::remove_tree(&work.join(ROOT))?;
-    create_root(work)
-}
-
-fn create_root(work: &Path) -> io::Result<()> {
-    create_directory(&work.join(ROOT), 0)?;
-    create_directory(&work.join(format!("{ROOT}{CHECKOUT}")), TOOL_USER)?;
-
-    // Projects name this device where they need an empty file.
-    create_directory(&work.join(ROOT).join("dev"), 0)?;
-    let empty = fs::File::create(work.join(ROOT).join("dev/null"))?;
-    empty.set_permissions(std::os::unix::fs::PermissionsExt::from_mode(0o444))
-}
+const SUBMODULE: &str = "160000";
 
 /// A line of `git ls-tree --long`.
 #[derive(Debug)]
@@ -104,8 +75,10 @@ pub(super) struct Checkout<'a> {
     /// Git's name for the commit.
     commit: String,
     deadline: Instant,
-    /// How large the workspace may be in the current step.
+    /// The part of the workspace that grows in the current step, and how large it may be.
+    measured: &'static str,
     max_bytes: u64,
+    pub(super) layout: Layout,
     /// The directory to unpack, and its entries.
     selected: &'a str,
     entries: Vec<Entry>,
@@ -116,24 +89,28 @@ impl<'a> Checkout<'a> {
     pub(super) async fn fetch(git: Git<'a>, work: &'a Path, commit: Option<&str>) -> Result<Self> {
         let (source, refs) = (git.revision.source, git.refs().await?);
         let name = refs.full_name(&source.reference)?;
-        let checkout = Self {
+        let mut checkout = Self {
             git,
             work,
             place: "",
             reference: name.clone(),
             commit: format!("{}^{{commit}}", commit.unwrap_or("FETCH_HEAD")),
             deadline: Instant::now() + TIMEOUT,
-            max_bytes: MAX_BYTES,
+            measured: REPOSITORIES,
+            max_bytes: u64::MAX,
+            layout: Layout::new(),
             selected: &source.directory,
             entries: Vec::new(),
         };
-        checkout.check_space(0).await?;
+        checkout.max_bytes = checkout.check_space(0).await? + MAX_BYTES;
 
         checkout.init(&refs.commit(&name)?).await?;
 
+        // The next fetch tells the server what this reference already has.
+        let names = format!("+{name}:refs/followed");
         match commit {
             Some(hash) => checkout.download_earlier(hash).await?,
-            None => checkout.download(&["--depth=1"], &name).await?,
+            None => checkout.download(&["--depth=1"], &names).await?,
         }
         checkout.check_space(0).await?;
         Ok(checkout)
@@ -191,6 +168,9 @@ impl<'a> Checkout<'a> {
 
     /// Selects the project's directory, or the whole repository if the project may refer to other
     /// files. The deployment sees nothing else, so it cannot depend on anything else.
+    ///
+    /// An earlier checkout can be updated only if it has the same layout. Git would neither convert
+    /// an unchanged file for new attributes, nor empty a directory that has become a submodule.
     pub(super) async fn select(&mut self, selection: &Selection) -> Result<Inputs> {
         let files = &[&selection.files[..], &selection.env_files].concat();
         let directory = self.selected;
@@ -200,7 +180,8 @@ impl<'a> Checkout<'a> {
             return Ok(Inputs::default());
         }
 
-        self.run(&["read-tree", &self.commit]).await?;
+        // `--reset` keeps what the index knows about unchanged files.
+        self.run(&["read-tree", "--reset", &self.commit]).await?;
         let named = files.iter().map(String::as_str);
         let patterns: Vec<&str> = named
             .chain(["*.yaml", "*.yml", "*.env*", "*compose*"])
@@ -216,6 +197,11 @@ impl<'a> Checkout<'a> {
             self.selected = "";
         }
 
+        self.layout = (self.entries.iter())
+            .filter(|entry| entry.mode == SUBMODULE || entry.path.ends_with(".gitattributes"))
+            .map(|entry| format!("{} {} {}", entry.mode, entry.id, entry.path))
+            .chain([self.selected.to_owned()])
+            .collect();
         self.entries.retain(|entry| entry.is_in(self.selected));
         let tree = self
             .run(&["rev-parse", &format!("{}:{}", self.commit, self.selected)])
@@ -250,26 +236,35 @@ impl<'a> Checkout<'a> {
         })
     }
 
-    /// Unpacks the selected directory with the parts in [`Job::wanted`], and returns the object ID of
-    /// each path. `job` learns which paths still lack their real content.
+    /// Unpacks the selected directory with the parts in [`Job::wanted`]. Returns the object ID of each
+    /// path, and the size of the files. `job` learns which paths still lack their real content.
     pub(super) async fn unpack(
         &mut self,
         job: &mut Job,
         access: Access<'_>,
-    ) -> Result<BTreeMap<String, String>> {
+        has_files: bool,
+    ) -> Result<(BTreeMap<String, String>, u64)> {
         let bytes = check(&self.entries, self.selected)?;
+        if has_files {
+            self.run(&["clean", "-ffdxq"]).await?;
+        }
 
         // Attributes such as `eol` can make the files larger than their objects.
-        self.max_bytes = self.check_space(bytes).await? + MAX_BYTES;
+        (self.measured, self.max_bytes) = (REPOSITORIES, u64::MAX);
+        let downloaded = self.check_space(bytes).await?;
+        (self.measured, self.max_bytes) = ("", downloaded + MAX_BYTES);
         self.run(&["checkout", "--quiet", "--", &self.pathspec("*")])
             .await?;
 
         // A part needs room for its download and for its files.
-        self.max_bytes = self.check_space(0).await? + 2 * MAX_BYTES;
+        let used = self.check_space(0).await?;
+        self.max_bytes = used + 2 * MAX_BYTES;
         let mut ids = BTreeMap::new();
         self.complete(job, access, &mut ids).await?;
-        self.check_space(0).await?;
-        Ok(ids)
+        if !job.wanted.is_empty() {
+            self.check_space(0).await?;
+        }
+        Ok((ids, used.saturating_sub(downloaded)))
     }
 
     /// Lists the selected files that match one of `patterns` and contain `expression`.
@@ -299,7 +294,7 @@ impl<'a> Checkout<'a> {
     async fn run_with(&self, git: &Git<'_>, args: &[&str]) -> Result<String> {
         let files = format!("{WORK}/{ROOT}{CHECKOUT}/{}", self.place);
         let name = Digest::of(self.place.as_bytes());
-        let repository = format!("{WORK}/git/{}", name.hex());
+        let repository = format!("{WORK}/{REPOSITORIES}/{}", name.hex());
         let all = [
             &["-C", &files, "--git-dir", &repository, "--work-tree=."],
             args,
@@ -326,9 +321,9 @@ impl<'a> Checkout<'a> {
         }
     }
 
-    /// Returns the size of the workspace. Fails if that is too large, or `needed` more do not fit.
+    /// Returns the size of the measured part. Fails if that is too large, or `needed` more do not fit.
     async fn check_space(&self, needed: u64) -> Result<u64> {
-        let work = self.work.to_owned();
+        let work = self.work.join(self.measured);
         let (used, disk) = blocking(move || {
             // Git may rename a file during the walk.
             let (used, _) = shoal_fs::tree_usage(&work).unwrap_or_default();

@@ -17,10 +17,8 @@ use shoal_types::{
     unattended::{CHECKOUT, Job},
 };
 
-use super::{Checkout, Entry, ROOT, check};
-use crate::follow::{Result, git::Git, printable};
-
-const SUBMODULE: &str = "160000";
+use super::{Checkout, Entry, SUBMODULE, check};
+use crate::follow::{Result, git::Git, printable, workspace};
 
 /// The number of paths in one command, which keeps it below the kernel's limit.
 const BATCH: usize = 400;
@@ -149,7 +147,7 @@ impl Checkout<'_> {
         access: Access<'_>,
     ) -> std::result::Result<GitSource, String> {
         // A crafted tree can have a link with the same name, through which Git would write elsewhere.
-        let files = self.work.join(format!("{ROOT}{CHECKOUT}"));
+        let files = workspace::files(self.work);
         let directory = files.join(self.name_of(&entry.path));
         let mut parents = directory.ancestors().take_while(|own| *own != files);
         let is_link = parents.any(Path::is_symlink);
@@ -189,6 +187,8 @@ impl Checkout<'_> {
             commit: format!("{}^{{commit}}", entry.id),
             deadline: self.deadline,
             max_bytes: self.max_bytes,
+            measured: self.measured,
+            layout: Vec::new(),
             selected: "",
             entries: Vec::new(),
         };

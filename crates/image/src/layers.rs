@@ -319,7 +319,7 @@ pub(crate) fn add_unpacked_by(
                 return hash_file(&open()?);
             }
             let mut plain = compression.reader(BufReader::new(open()?))?;
-            compress_zstd(&mut plain, File::create_new(packed.path())?)
+            compress_zstd(&mut plain, &File::create_new(packed.path())?)
         });
         let unpacked = open()
             .map_err(LayerError::io("read", name))

@@ -158,7 +158,7 @@ pub(crate) fn recompress_layer(
     let packed = BufReader::new(inner.blobs.open_blob(&stored.digest)?);
     let mut plain = Compression::Zstd.reader(packed)?;
     let file = inner.blobs.temporary_path("gzip");
-    let (digest, size) = compress_gzip(&mut plain, File::create_new(file.path())?)?;
+    let (digest, size) = compress_gzip(&mut plain, &File::create_new(file.path())?)?;
     operation.pins.add(&digest);
     inner.blobs.keep(file, &digest)?;
     let blob = Descriptor {

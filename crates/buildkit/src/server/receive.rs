@@ -9,6 +9,7 @@ use std::{
 };
 
 use bytes::{Bytes, BytesMut};
+use sha2::{Digest as _, Sha256};
 use shoal_engine::{Bundle, ContentId, NewFile, Tree};
 use tokio::{sync::mpsc, time::timeout};
 
@@ -199,7 +200,7 @@ async fn transfer(
 struct Writer {
     bundle: Bundle,
     /// The files whose content is expected, by ID.
-    files: HashMap<u32, ContentId>,
+    files: HashMap<u32, (ContentId, Sha256)>,
 }
 
 impl Writer {
@@ -215,7 +216,7 @@ impl Writer {
             Ok(())
         } else if stat.link.is_empty() {
             let content = self.bundle.add_file(path, file)?;
-            self.files.insert(id, content);
+            self.files.insert(id, (content, Sha256::new()));
             Ok(())
         } else {
             self.bundle.add_name(path, &stat.link)
@@ -229,14 +230,17 @@ impl Writer {
     }
 
     fn data(&mut self, id: u32, data: &[u8]) -> io::Result<()> {
-        let Some(content) = self.files.get(&id) else {
+        let Some((content, hasher)) = self.files.get_mut(&id) else {
             let text = "received content that was not requested";
             return Err(io::Error::new(io::ErrorKind::InvalidData, text));
         };
         if data.is_empty() {
+            self.bundle
+                .set_digest(*content, hasher.finalize_reset().into());
             self.files.remove(&id);
             return Ok(());
         }
+        hasher.update(data);
         self.bundle.append(*content, data)
     }
 }
@@ -281,6 +285,8 @@ mod tests {
         assert!(writer.entry(4, &stat("../x", 0o644, "")).is_err());
         let tree = Tree::bundle(writer.bundle);
         assert_eq!(tree.read(b"d", 9).unwrap().unwrap(), b"text");
+        let digest = tree.digest_cache(b"a/b").unwrap().get();
+        assert_eq!(digest, Some(&Sha256::digest("text").into()));
         assert_eq!(tree.status(b"a/c").unwrap().unwrap().mode, 0o4755);
     }
 }

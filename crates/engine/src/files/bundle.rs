@@ -219,6 +219,11 @@ impl Bundle {
         Ok(())
     }
 
+    /// Records the SHA-256 of a complete content, so that no build step reads it for that.
+    pub fn set_digest(&mut self, content: ContentId, digest: [u8; 32]) {
+        self.contents[content as usize].digest = digest.into();
+    }
+
     pub fn append(&mut self, content: ContentId, data: &[u8]) -> io::Result<()> {
         self.spools[0].write_all_at(data, self.end)?;
         let part = (self.end, data.len() as u64);

@@ -2,18 +2,18 @@
 
 use std::{
     fs::File,
-    io::{self, BufRead, BufReader, Read, Seek as _, SeekFrom, Write as _},
+    io::{self, BufRead, BufReader, Read, Seek as _, SeekFrom},
     sync::mpsc::{Receiver, SyncSender, sync_channel},
 };
 
 use bzip2::bufread::MultiBzDecoder;
-use flate2::{bufread::MultiGzDecoder, write::GzEncoder};
+use flate2::bufread::MultiGzDecoder;
 use liblzma::{
     bufread::XzDecoder,
     stream::{CONCATENATED, Stream},
 };
 
-use crate::digest::{Digest, Hasher, HashingWriter};
+use crate::digest::{Digest, Hasher};
 
 /// The number and size of the recycled buffers: enough that a burst does not block either thread.
 const CHUNKS: usize = 6;
@@ -22,14 +22,6 @@ const CHUNK: usize = 256 * 1024;
 /// decoder's memory use.
 const XZ_MEMORY: u64 = 96 << 20;
 const INPUT_BUFFER: usize = 128 * 1024;
-/// The level that compresses text about as well as gzip -6 at four times its speed.
-const ZSTD_LEVEL: i32 = 3;
-/// The size of the pieces that are compressed in parallel.
-const GZIP_PIECE: usize = 4 << 20;
-/// Each thread holds two copies of a piece, so this limits memory use on large machines.
-const GZIP_THREADS: usize = 6;
-/// Compresses about as well as [`ZSTD_LEVEL`].
-const GZIP_LEVEL: u32 = 4;
 
 /// The compression format of an archive, detected from its first bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -209,53 +201,4 @@ impl Read for Counted<'_> {
         (self.progress)(self.read);
         Ok(n)
     }
-}
-
-/// Compresses `input` into `output`. Returns the digest and length of the output.
-pub(crate) fn compress_zstd(input: &mut impl Read, output: File) -> io::Result<(Digest, u64)> {
-    let mut encoder = zstd::stream::write::Encoder::new(HashingWriter::new(output), ZSTD_LEVEL)?;
-    encoder.include_checksum(true)?;
-    io::copy(&mut BufReader::with_capacity(CHUNK, input), &mut encoder)?;
-    let (file, digest, size) = encoder.finish()?.finish();
-    file.sync_data()?;
-    Ok((digest, size))
-}
-
-/// Like `compress_zstd`, but with gzip, which every engine reads. Pieces are compressed in
-/// parallel, because concatenated gzip members form one archive (RFC 1952).
-pub(crate) fn compress_gzip(input: &mut impl Read, output: File) -> io::Result<(Digest, u64)> {
-    let threads = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
-    let threads = threads.min(GZIP_THREADS);
-    let mut output = HashingWriter::new(output);
-    let mut is_last = false;
-    while !is_last {
-        let mut pieces = Vec::new();
-        while !is_last && pieces.len() < threads {
-            let mut piece = vec![0; GZIP_PIECE];
-            let length = fill(input, &mut piece)?;
-            is_last = length < piece.len();
-            piece.truncate(length);
-            pieces.push(piece);
-        }
-        let packed = std::thread::scope(|scope| {
-            let packing = pieces.iter().map(|piece| scope.spawn(|| gzip(piece)));
-            let packing: Vec<_> = packing.collect();
-            let packed = packing.into_iter();
-            let packed = packed.map(|piece| piece.join().expect("packing does not panic"));
-            packed.collect::<io::Result<Vec<_>>>()
-        })?;
-        for piece in packed {
-            output.write_all(&piece)?;
-        }
-    }
-    let (file, digest, size) = output.finish();
-    file.sync_data()?;
-    Ok((digest, size))
-}
-
-fn gzip(piece: &[u8]) -> io::Result<Vec<u8>> {
-    let level = flate2::Compression::new(GZIP_LEVEL);
-    let mut encoder = GzEncoder::new(Vec::with_capacity(piece.len() / 2), level);
-    encoder.write_all(piece)?;
-    encoder.finish()
 }

@@ -12,6 +12,7 @@
 //! controls access to them.
 
 mod decode;
+mod encode;
 mod error;
 mod header;
 mod member;
@@ -36,7 +37,8 @@ use self::{
     root::{EntryPath, LayerRoot, finish, finish_special, set_opaque, set_xattr},
 };
 use crate::digest::Digest;
-pub(crate) use decode::{Compression, compress_gzip, compress_zstd};
+pub(crate) use decode::Compression;
+pub(crate) use encode::{compress_gzip, compress_zstd};
 pub use error::{TarError, UnpackError};
 pub(crate) use header::begins_an_archive;
 pub use member::{Extent, Kind, Member};
@@ -48,6 +50,8 @@ const WHITEOUT_META: &[u8] = b".wh..wh.";
 const WHITEOUT_OPAQUE: &[u8] = b".wh..wh..opq";
 /// Bytes copied at a time from the archive to a file.
 const COPY_BUFFER: usize = 128 * 1024;
+/// The disk starts on a large file after this many bytes, so that the final flush has less to wait for.
+const WRITEBACK_BYTES: u64 = 4 << 20;
 /// Bytes between two checks of the free space while unpacking.
 const SPACE_CHECK_BYTES: u64 = 64 * 1024 * 1024;
 
@@ -381,6 +385,9 @@ impl<'a> Writer<'a> {
             file.write_all(&self.buffer[..n])
                 .map_err(|error| EntryProblem::Io("write file", error))?;
             left -= n as u64;
+            if (length - left) % WRITEBACK_BYTES < n as u64 && length - left >= WRITEBACK_BYTES {
+                shoal_fs::start_writeback(file);
+            }
         }
         Ok(())
     }

@@ -1,7 +1,7 @@
 //! The logs of containers, tasks and services.
 //!
-//! The response head is sent at once, so later errors are sent as system frames in the stream. A record is read only after the
-//! previous one has been sent.
+//! The response head is sent at once, so later errors are sent as system frames in the stream. Records are read only as fast as
+//! the client receives them.
 
 mod details;
 mod lines;
@@ -9,10 +9,14 @@ mod merge;
 mod relay;
 mod resume;
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::{
+    collections::BTreeSet,
+    sync::Arc,
+    task::{Poll, ready},
+};
 
 use axum::{Extension, extract::Path, response::Response};
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use futures_util::{
     Stream, StreamExt, TryStreamExt,
     stream::{self, SelectAll},
@@ -63,6 +67,7 @@ pub(crate) async fn container(
     Ok(answer(
         lines(records, details::of_container(&container)),
         format,
+        request.follow,
     ))
 }
 
@@ -189,7 +194,7 @@ async fn task_logs(source: Source, task: &Task, query: &Query) -> ApiResult<Resp
         }
         None => Box::pin(stream::empty()),
     };
-    Ok(answer(lines, format))
+    Ok(answer(lines, format, request.follow))
 }
 
 pub(crate) async fn service(
@@ -237,10 +242,10 @@ async fn service_logs(
         }
     }
     if !request.follow {
-        return Ok(answer(in_order(opened), format));
+        return Ok(answer(in_order(opened), format, false));
     }
     merge.open.extend(opened);
-    Ok(answer(follow(merge, states), format))
+    Ok(answer(follow(merge, states), format, true))
 }
 
 fn keeps_output(task: &TaskSpec) -> bool {
@@ -283,7 +288,25 @@ fn options(query: &Query) -> ApiResult<(LogOptions, Format)> {
     Ok((request, format))
 }
 
-fn answer(lines: impl Stream<Item = Result<Line>> + Send + 'static, format: Format) -> Response {
-    let pieces = lines.map(move |line| encode(line, format));
+fn answer(
+    lines: impl Stream<Item = Result<Line>> + Send + 'static,
+    format: Format,
+    follows: bool,
+) -> Response {
+    // Some clients of a followed log expect a chunk for each line, as Docker sends them.
+    let chunk_size = if follows { 0 } else { 32 << 10 };
+    let mut lines = Box::pin(lines.map(move |line| encode(line, format)).fuse());
+    let pieces = stream::poll_fn(move |context| {
+        let Some(first) = ready!(lines.poll_next_unpin(context)) else {
+            return Poll::Ready(None);
+        };
+        let mut chunk = BytesMut::from(first);
+        while chunk.len() < chunk_size
+            && let Poll::Ready(Some(line)) = lines.poll_next_unpin(context)
+        {
+            chunk.extend_from_slice(&line);
+        }
+        Poll::Ready(Some(chunk.freeze()))
+    });
     response(media_type(!format.tty), pieces)
 }

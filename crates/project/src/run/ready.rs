@@ -18,7 +18,7 @@ use crate::{
 
 /// After this time, a service starts although its dependency is not healthy.
 const DEPENDENCY_TIMEOUT: Duration = Duration::from_mins(2);
-const POLL: Duration = Duration::from_millis(500);
+const POLL: Duration = Duration::from_millis(250);
 /// The same tasks must run for this long, because a task in a crash loop also runs briefly.
 const STABLE: Duration = Duration::from_secs(3);
 
@@ -35,7 +35,7 @@ pub async fn until_running(
 
     // Tasks that start just before the timeout still get the time to prove stable.
     let problems = Wait::within(cx, timeout.max(STABLE) + STABLE)
-        .every(POLL)
+        .slowing_to(POLL)
         .until(async |_| {
             let Survey {
                 mut obstacles,

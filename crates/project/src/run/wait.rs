@@ -10,6 +10,8 @@ use crate::{
     model::event::{Event, Reporter},
 };
 
+/// Most conditions hold soon, so the first intervals are shorter.
+const FIRST_INTERVAL: Duration = Duration::from_millis(25);
 const DEFAULT_INTERVAL: Duration = Duration::from_millis(200);
 /// A shorter wait needs no explanation.
 const SLOW: Duration = Duration::from_secs(3);
@@ -19,7 +21,9 @@ const SLOW: Duration = Duration::from_secs(3);
 pub struct Wait<'a> {
     reporter: &'a dyn Reporter,
     deadline: Option<Instant>,
+    /// It doubles until it reaches `max_interval`.
     interval: Duration,
+    max_interval: Duration,
     explanation: Option<&'a str>,
 }
 
@@ -37,13 +41,25 @@ impl<'a> Wait<'a> {
         Self {
             reporter,
             deadline: None,
-            interval: DEFAULT_INTERVAL,
+            interval: FIRST_INTERVAL,
+            max_interval: DEFAULT_INTERVAL,
             explanation: None,
         }
     }
 
     pub fn every(self, interval: Duration) -> Self {
-        Self { interval, ..self }
+        Self {
+            interval,
+            ..self.slowing_to(interval)
+        }
+    }
+
+    /// Like [`Self::every`], after a few shorter intervals.
+    pub fn slowing_to(self, max_interval: Duration) -> Self {
+        Self {
+            max_interval,
+            ..self
+        }
     }
 
     /// Reports `text` once if the wait is slow.
@@ -79,6 +95,7 @@ impl<'a> Wait<'a> {
                 let _ = self.reporter.report(Event::Note(text));
             }
             sleep(self.interval).await;
+            self.interval = self.max_interval.min(self.interval * 2);
         }
     }
 }
@@ -122,7 +139,8 @@ mod tests {
             Ok(None::<()>)
         });
         assert!(result.await.is_err());
-        assert_eq!(seen, [false, false, true]);
+        // The checks start after 0, 25, 75, 175, 375 and 575 ms.
+        assert_eq!(seen, [false, false, false, false, false, true]);
     }
 
     #[tokio::test(start_paused = true)]

@@ -152,7 +152,7 @@ impl Run<'_> {
     /// Requests steps until the node is empty or, with `finish`, gone.
     async fn advance(&mut self, api: &Client) -> Result<RetirePlan> {
         let (mut progress_at, mut sound_at) = (Instant::now(), Instant::now());
-        Wait::unlimited(&Terminal).every(POLL).until(async |_| {
+        Wait::unlimited(&Terminal).slowing_to(POLL).until(async |_| {
             let plan = self.next(api).await?;
             let is_done = plan.is_empty && !self.request.finish;
             let Some(step) = plan.steps.first().filter(|_| !is_done) else {
@@ -189,7 +189,7 @@ impl Run<'_> {
 
     async fn next(&mut self, api: &Client) -> Result<RetirePlan> {
         let plan = Wait::within(&Terminal, ERROR_TIMEOUT)
-            .every(POLL)
+            .slowing_to(POLL)
             .until(async |is_late| {
                 match api
                     .retire_node(&self.id, &self.request, false)

@@ -20,7 +20,7 @@ pub async fn wait(
 ) -> Result<FollowStatus> {
     let mut first = Some(first);
     Wait::unlimited(cx)
-        .every(POLL)
+        .slowing_to(POLL)
         .until(async |_| {
             let now = match first.take() {
                 Some(first) => first,

@@ -80,6 +80,11 @@ if wants storage || wants pauses; then
         command -v $program >/dev/null || die "the storage and pauses cases need $program: run tests/run.sh --prepare, or choose other cases with --case"
     done
 fi
+if wants changes; then
+    for program in restic git; do
+        command -v $program >/dev/null || die "the changes case needs $program: apt-get install $program"
+    done
+fi
 if [ -n "$case" ] && wants projects; then
     for program in restic curl; do
         command -v $program >/dev/null || die "the projects case needs $program: apt-get install $program"

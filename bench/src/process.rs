@@ -140,11 +140,18 @@ pub(crate) fn thread_time(pids: &[u32]) -> Duration {
 
 /// Returns the MiB that these processes, and the children that they have waited for, have read.
 pub(crate) fn read_mebibytes(pids: &[u32]) -> f64 {
+    io_counter(pids, "rchar: ")
+}
+
+/// Like [`read_mebibytes`], for writes to files on a disk.
+pub(crate) fn written_mebibytes(pids: &[u32]) -> f64 {
+    io_counter(pids, "write_bytes: ")
+}
+
+fn io_counter(pids: &[u32], counter: &str) -> f64 {
     let bytes = pids.iter().filter_map(|pid| {
         let counters = fs::read_to_string(proc(*pid, "io")).ok()?;
-        let count = counters
-            .lines()
-            .find_map(|line| line.strip_prefix("rchar: "));
+        let count = counters.lines().find_map(|line| line.strip_prefix(counter));
         count?.parse::<f64>().ok()
     });
     bytes.sum::<f64>() / f64::from(1 << 20)

@@ -5,6 +5,7 @@
 mod agents;
 mod alert;
 mod chain;
+mod changes;
 mod creates;
 mod delay_line;
 mod deploy;
@@ -115,6 +116,8 @@ pub(crate) enum Case {
     RoundTrips,
     /// Changes to a chain of healthy services, compared with Docker Compose.
     Chain,
+    /// A small change to a large directory, repository or volume.
+    Changes,
     /// Every command and page view at two sizes; see --commands.
     Sweep,
     /// Many complete projects on three managers; see --rows. It runs only if it is named.
@@ -299,6 +302,7 @@ async fn in_own_swarm(case: Case, plan: &Plan, side: &Side, report: &mut Report)
         Case::RoundTrips => deploy::measure_round_trips(plan, side, report).boxed_local(),
         Case::Projects => projects::measure(plan, side, report).boxed_local(),
         Case::Chain => chain::measure(plan, side, report).boxed_local(),
+        Case::Changes => changes::measure(plan, side, report).boxed_local(),
         Case::Sweep => sweep::measure(plan, side, report).boxed_local(),
         Case::Distance => distance::measure(plan, side, report).boxed_local(),
         Case::Scale => scale::measure(plan, side, report).boxed_local(),
@@ -407,6 +411,7 @@ async fn one_swarm(
             | Case::RoundTrips
             | Case::Projects
             | Case::Chain
+            | Case::Changes
             | Case::Sweep
             | Case::Distance
             | Case::Scale

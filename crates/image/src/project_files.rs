@@ -2,26 +2,29 @@
 //!
 //! The archive is the only file of the image's layer. Names such as `.wh.x`, which have a meaning
 //! in layers, therefore stay ordinary names. A second image can add a layer with the files' times.
+//! A large archive has a layer for each of its [parts](parts).
+
+mod parts;
 
 use std::{
+    collections::BTreeMap,
     fs::File,
     io::{self, BufReader, Read, Write as _},
     os::unix::fs::FileExt as _,
     path::{Path, PathBuf},
-    sync::Arc,
 };
 
 use serde_json::json;
 use tokio::io::AsyncRead;
 
 use crate::{
-    blobs::TemporaryPath,
     blocking_reader::bridge,
     digest::{Digest, HashingWriter, ImageId},
     document::ImageDocument,
     image::Image,
     import::ImportError,
     layers::add_archive,
+    locks::PinSet,
     record::{Names, record_image},
     store::{ImageStore, Inner, Operation},
 };
@@ -29,6 +32,7 @@ use crate::{
 /// The start of the names of received archives.
 pub(crate) const UPLOADS: &str = "files.invalid/upload@";
 const ARCHIVE: &str = "files.tar";
+const LAYER_NAME: &str = "of project files";
 const STACK_LABEL: &str = "shoal.files.stack";
 const MAX_ARCHIVE_BYTES: u64 = 3 << 30;
 const BLOCK: u64 = 512;
@@ -37,9 +41,10 @@ const TIMES: &str = "times.json";
 const MAX_TIMES_BYTES: u64 = 8 << 20;
 
 /// The identity of an archive. Equal values result in the same image on every node.
+#[derive(Clone)]
 pub struct ProjectFiles {
     pub stack: String,
-    /// The digest of the archive.
+    /// The digest of the archive, or of the list of its parts.
     pub digest: Digest,
     /// A secret. Without it, the image's ID would confirm a guess of a password in the files.
     pub salt: Digest,
@@ -54,6 +59,19 @@ impl ProjectFiles {
     /// Returns the name under which the node that received the archive stores its image.
     fn name(&self) -> String {
         format!("{UPLOADS}{}", self.salted("name"))
+    }
+
+    /// Stores `archive` as a layer, which stays pinned.
+    fn add_layer(
+        &self,
+        inner: &Inner,
+        archive: impl Read,
+        pins: &PinSet,
+    ) -> Result<Digest, ImportError> {
+        let layer = inner.blobs.temporary_path("files");
+        let written = self.write_layer(archive, layer.path());
+        written.map_err(|error| ImportError::Io("receive archive", error))?;
+        Ok(add_archive(inner, LAYER_NAME, layer, None, pins, &|_| {})?)
     }
 
     fn write_layer(&self, archive: impl Read, path: &Path) -> io::Result<()> {
@@ -113,11 +131,9 @@ impl ImageStore {
     ) -> Result<ImageId, ImportError> {
         let (archive, pump) = bridge(archive);
         let work = self.blocking(move |inner| {
-            let layer = inner.blobs.temporary_path("files");
-            let written = files.write_layer(archive, layer.path());
-            written.map_err(|error| ImportError::Io("receive archive", error))?;
-
-            record(inner, &files.stack, files.name(), Vec::new(), layer)
+            let pins = &Operation::new(inner).pins;
+            let layer = files.add_layer(inner, archive, pins)?;
+            record(inner, &files.stack, files.name(), &[layer], None, pins)
         });
         tokio::join!(work, pump).0
     }
@@ -129,14 +145,20 @@ impl ImageStore {
         content: &Image,
         times: impl AsyncRead + Send + Unpin + 'static,
     ) -> Result<ImageId, ImportError> {
-        let (below, (times, pump)) = (content.diff_ids().to_vec(), bridge(times));
+        let (mut layers, (times, pump)) = (content.diff_ids().to_vec(), bridge(times));
+        let seals = label(&content.config, parts::LABEL).map(str::to_owned);
         let work = self.blocking(move |inner| {
+            let pins = &Operation::new(inner).pins;
+            for layer in &layers {
+                pins.add(layer);
+            }
             let layer = inner.blobs.temporary_path("times");
             let written = files.write_times(times, layer.path());
             let digest = written.map_err(|error| ImportError::Io("receive times", error))?;
 
+            layers.push(add_archive(inner, LAYER_NAME, layer, None, pins, &|_| {})?);
             let name = format!("{UPLOADS}{}", files.salted(digest.as_str()));
-            record(inner, &files.stack, name, below, layer)
+            record(inner, &files.stack, name, &layers, seals, pins)
         });
         tokio::join!(work, pump).0
     }
@@ -149,12 +171,14 @@ impl ImageStore {
         Some(id)
     }
 
-    /// Returns the path of the archive, if `image` holds project files of `stack`.
-    pub fn project_archive(&self, image: &Image, stack: &str) -> Option<PathBuf> {
-        let path = self.layers_dir().join(image.lower.last()?).join(ARCHIVE);
+    /// Returns the files that form the archive, if `image` holds project files of `stack`.
+    pub fn project_archive(&self, image: &Image, stack: &str) -> Option<Vec<PathBuf>> {
+        let layers = image.lower.iter().rev();
+        let paths = layers.map(|layer| self.layers_dir().join(layer).join(ARCHIVE));
         // Any build can set the label, and could put a link to a file of the node there.
-        let is_file = path.symlink_metadata().is_ok_and(|found| found.is_file());
-        (is_file && image.files_stack() == Some(stack)).then_some(path)
+        let is_file = |path: &PathBuf| path.symlink_metadata().is_ok_and(|found| found.is_file());
+        let parts: Vec<_> = paths.take_while(is_file).collect();
+        (!parts.is_empty() && image.files_stack() == Some(stack)).then_some(parts)
     }
 
     /// Returns the path of the times that belong to [the archive](Self::project_archive), if any.
@@ -165,32 +189,21 @@ impl ImageStore {
     }
 }
 
-/// Records an image of the stored `layers` and of the archive `top`.
+/// Records an image of the pinned `layers`. `seals` is the value of [`parts::LABEL`].
 fn record(
-    inner: &Arc<Inner>,
+    inner: &Inner,
     stack: &str,
     name: String,
-    mut layers: Vec<Digest>,
-    top: TemporaryPath,
+    layers: &[Digest],
+    seals: Option<String>,
+    pins: &PinSet,
 ) -> Result<ImageId, ImportError> {
-    let operation = Operation::new(inner);
-    let pins = &operation.pins;
-    for layer in &layers {
-        pins.add(layer);
-    }
-    layers.push(add_archive(
-        inner,
-        "of project files",
-        top,
-        None,
-        pins,
-        &|_| {},
-    )?);
-
+    let mut labels = BTreeMap::from([(STACK_LABEL, stack.to_owned())]);
+    labels.extend(seals.map(|seals| (parts::LABEL, seals)));
     let document = json!({
         "architecture": "unknown",
         "os": "linux",
-        "config": {"Labels": {STACK_LABEL: stack}},
+        "config": {"Labels": labels},
         "rootfs": {"type": "layers", "diff_ids": layers},
     });
     let names = Names {
@@ -214,6 +227,10 @@ impl Image {
 }
 
 pub(crate) fn files_stack(document: &ImageDocument) -> Option<&str> {
+    label(document, STACK_LABEL)
+}
+
+fn label<'a>(document: &'a ImageDocument, key: &str) -> Option<&'a str> {
     let labels = document.oci().config().as_ref()?.labels().as_ref()?;
-    labels.get(STACK_LABEL).map(String::as_str)
+    labels.get(key).map(String::as_str)
 }

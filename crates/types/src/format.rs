@@ -73,6 +73,8 @@ impl FeatureLevel {
     pub const GUARDS: Self = Self(12);
     /// Managers store projects and holds. Workers need nothing for that.
     pub const PROJECTS: Self = Self(12);
+    /// Nodes read the files of a project from several layers.
+    pub const FILE_PARTS: Self = Self(12);
     /// The highest level that this build supports.
     pub const CURRENT: Self = Self::GUARDS;
 }

@@ -30,6 +30,9 @@ pub const SINGLE_FILE: &str = ".shoal-file";
 /// The status message of a task that was rejected because its files conflict with the service's.
 pub const CONFLICT_STATUS: &str = "conflicting files";
 
+/// The maximum number of [parts](Part) of an archive.
+pub const MAX_PARTS: usize = 256;
+
 /// No registry can have a name below `.invalid`.
 const PREFIX: &str = "files.invalid/project@";
 
@@ -40,6 +43,24 @@ const PREFIX: &str = "files.invalid/project@";
 /// gets the time of its extraction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FileTime(pub (i64, u32), pub bool);
+
+/// A run of members of a large archive. Each is a layer of the files image, so a new version sends
+/// and stores only the parts that have changed.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub struct Part {
+    pub digest: String,
+    /// The number of its bytes in the upload. 0 selects a part that the manager has.
+    pub size: u64,
+}
+
+impl Part {
+    /// Returns the text whose digest identifies an archive of several parts.
+    pub fn list(parts: &[Self]) -> String {
+        let digests: Vec<&str> = parts.iter().map(|part| part.digest.as_str()).collect();
+        digests.join(" ")
+    }
+}
 
 /// What happens to a file that both a service and a deployment have changed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, IntoStaticStr, EnumString)]

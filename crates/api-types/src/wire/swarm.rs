@@ -169,6 +169,8 @@ object! {
         supports_changes: bool = "SupportsChanges" omitempty;
         /// Whether this manager accepts `times` in `POST /project-files`.
         accepts_file_times: bool = "AcceptsFileTimes" omitempty;
+        /// Whether every node supports `parts` in `POST /project-files`.
+        accepts_file_parts: bool = "AcceptsFileParts" omitempty;
         /// The replaced secrets that would get the content of an earlier deployment.
         reverted_secrets: Vec<String> = "RevertedSecrets" omitempty;
         groups: Vec<DeployedGroup> = "Groups" omitempty;

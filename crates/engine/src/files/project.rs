@@ -2,9 +2,12 @@
 //!
 //! Other containers may be using such a volume, so all paths are resolved through [`Root`].
 
+mod archive;
+mod sharing;
+
 use std::{
     fs::File,
-    io::{self, BufRead, BufReader},
+    io::{self, BufReader},
     os::{fd::OwnedFd, unix::ffi::OsStrExt as _},
     path::{Path, PathBuf},
     sync::Arc,
@@ -15,15 +18,19 @@ use rustix::{
     fs::{self, AtFlags, FileType, Gid, Mode, OFlags, Stat, Uid},
     io::Errno,
 };
-use shoal_image::archive::{Member, TarReader};
+use shoal_image::archive::Member;
 use shoal_types::{
     ContainerId, anonymous,
     project_files::{FileTime, MIGRATED_LABEL, Update, image_in},
 };
 
+use self::{
+    archive::{BUFFER, Filter, Selection},
+    sharing::Sharing,
+};
 use super::{
     root::{Root, join, kind, names, open, reopen},
-    shipped::{REPLICA_FILES, Shipped},
+    shipped::{Incoming, REPLICA_FILES, Shipped, Unchanged},
     unpack::{Rules, unpack_edited},
 };
 use crate::{
@@ -34,9 +41,6 @@ use crate::{
 
 /// Up to this many files are flushed one by one, which does not wait for other programs' writes.
 const MAX_SINGLE_FLUSHES: usize = 64;
-/// These limits bound the memory that an extraction needs.
-const MAX_ENTRIES: usize = 200_000;
-const MAX_PATH_BYTES: usize = 64 << 20;
 
 /// The user and group of the Git checkouts of release 0.5.0.
 const CHECKOUT_OWNER: (u32, u32) = (65534, 65528);
@@ -49,8 +53,10 @@ pub struct ProjectMount {
     pub container: ContainerId,
     /// The container's user and group.
     pub user: (u32, u32),
-    /// The archive with the content, if the volume [needs it](Self::needs_archive).
-    pub archive: Option<PathBuf>,
+    /// The parts of the archive with the content, if the volume [needs it](Self::needs_archive).
+    pub archive: Option<Vec<PathBuf>>,
+    /// The directory that the slot's previous task mounts here read-only, if it is that task's own.
+    pub predecessor: Option<PathBuf>,
     /// The file with the archive's [times](FileTime), if it has any.
     pub times: Option<PathBuf>,
     /// The container's other mounts below this one: the relative path, and whether it is a file.
@@ -77,10 +83,9 @@ impl ProjectMount {
         let staging = volumes.scratch()?;
 
         let found = volumes.exclusively(&self.volume.name, || match self.shipped(volumes) {
-            Ok(mut shipped) if !shipped.has_had(&version) => {
-                self.extract(archive, staging.path())?;
-                Ok(shipped.compare(staging.path(), update)?.conflicts())
-            }
+            Ok(mut shipped) if !shipped.has_had(&version) => Ok(self
+                .compare(&mut shipped, archive, staging.path(), update)?
+                .conflicts()),
             _ => Ok(Vec::new()),
         });
         Ok(found.map_err(failed("read", &volumes.mountpoint(&self.volume.name)))?)
@@ -180,8 +185,7 @@ impl ProjectMount {
         if shipped.is_at(&version) {
             return Ok(false);
         }
-        self.extract(archive, staging)?;
-        let incoming = shipped.compare(staging, update)?;
+        let incoming = self.compare(&mut shipped, archive, staging, update)?;
         let conflicts = incoming.conflicts();
         if let Some(first) = conflicts.first() {
             tracing::warn!(
@@ -198,19 +202,57 @@ impl ProjectMount {
         Ok(!conflicts.is_empty() && !update.accepts_conflicts())
     }
 
+    /// Extracts the files that differ from those that were last shipped, and plans their update.
+    fn compare(
+        &self,
+        shipped: &mut Shipped,
+        archive: &[PathBuf],
+        staging: &Path,
+        update: Update,
+    ) -> io::Result<Incoming> {
+        let mut unchanged = Unchanged::default();
+        self.extract(archive, staging, &mut |path, member, data| {
+            unchanged.add(shipped, path, member, data)
+        })?;
+        shipped.compare(staging, unchanged, update)
+    }
+
     /// Writes the first content to the directory `files` below `home`, and its manifest to `home`.
-    fn fill(&self, archive: &Path, home: &Path, files: &str) -> io::Result<()> {
-        self.extract(archive, &home.join(files))?;
+    fn fill(&self, archive: &[PathBuf], home: &Path, files: &str) -> io::Result<()> {
+        // A small path is copied, because programs such as cron refuse a file with a second name.
+        let is_shared = archive.len() > 1
+            && self.read_only
+            && self.volume.anonymous
+            && self.version().is_none()
+            && self.times.is_none();
+        let (predecessor, into) = (
+            self.predecessor.as_ref().filter(|_| is_shared),
+            home.join(files),
+        );
+        let mut sharing = predecessor.and_then(|old| Sharing::open(old, &into).ok());
+        let entries = self.extract(archive, &into, &mut |path, member, data| {
+            // The predecessor's files can disappear at any time.
+            let link =
+                |old: &mut Sharing| old.link(path, member, data, |stat| self.can_use(stat)).ok();
+            Ok(sharing.as_mut().and_then(link) == Some(true))
+        })?;
         if let Some((version, _)) = self.version() {
             let modified = home.metadata()?.modified()?;
             Shipped::open(home, b"", files)?.record_all(version)?;
             File::open(home)?.set_modified(modified)?;
         }
-        flush(home)
+        flush(home, entries)
     }
 
-    fn extract(&self, archive: &Path, into: &Path) -> io::Result<()> {
-        check_limits(BufReader::new(File::open(archive)?))?;
+    /// Returns the number of members, including the omitted ones.
+    fn extract(
+        &self,
+        archive: &[PathBuf],
+        into: &Path,
+        is_omitted: Filter<'_>,
+    ) -> io::Result<usize> {
+        let (archive, remaining) = Selection::of(archive, is_omitted)?;
+        let entries = archive.members;
 
         // Only an archive that is sent once has its own times, but HTTP caches depend on them.
         let is_timeless = self.volume.anonymous || self.version().is_some();
@@ -218,7 +260,8 @@ impl ProjectMount {
             Some(path) => serde_json::from_slice(&std::fs::read(path)?)?,
             None => Vec::new(),
         };
-        let (mut times, now) = (times.into_iter(), SystemTime::now());
+        let mut times = remaining.iter().map(|index| *times.get(*index)?);
+        let now = SystemTime::now();
         let now = now.duration_since(UNIX_EPOCH).unwrap_or_default();
         let now = FileTime((now.as_secs().cast_signed(), now.subsec_nanos()), false);
         let mut set_time = |member: &mut Member| {
@@ -232,20 +275,19 @@ impl ProjectMount {
             is_restore: true,
             ..Rules::default()
         };
-        let archive = BufReader::new(File::open(archive)?);
+        let archive = BufReader::with_capacity(BUFFER, archive);
         unpack_edited(&root, Vec::new(), archive, rules, &mut set_time)
             .map_err(io::Error::other)?;
 
-        if !is_timeless {
-            return Ok(());
+        if is_timeless && self.user.0 != 0 {
+            walk(&root, b"", |found, stat| {
+                if !self.can_use(stat) {
+                    set_owner(found, self.user)?;
+                }
+                Ok(())
+            })?;
         }
-        walk(&root, b"", |found, stat| {
-            let of_owner = (stat.st_mode >> 6) & 0o5;
-            if !self.has_access(stat, of_owner) {
-                set_owner(found, self.user)?;
-            }
-            Ok(())
-        })
+        Ok(entries)
     }
 
     fn adapt(&self, directory: &Path) -> io::Result<()> {
@@ -279,6 +321,11 @@ impl ProjectMount {
         })?;
         // The top comes last, so that an interrupted change is repeated.
         set_owner(&top, self.user)
+    }
+
+    /// Returns whether the container's user can read and execute a file as its owner can.
+    fn can_use(&self, stat: &Stat) -> bool {
+        self.has_access(stat, (stat.st_mode >> 6) & 0o5)
     }
 
     /// Returns whether the container's user has all permissions in `wanted`, such as 4 to read.
@@ -320,38 +367,13 @@ fn repair_owners(root: &Root, path: &[u8]) -> io::Result<bool> {
     Ok(true)
 }
 
-fn flush(directory: &Path) -> io::Result<()> {
-    let mut count = 0;
+fn flush(directory: &Path, entries: usize) -> io::Result<()> {
+    if entries > MAX_SINGLE_FLUSHES {
+        return Ok(fs::syncfs(File::open(directory)?)?);
+    }
     walk(&Root::new(open(directory)?), b"", |found, _| {
-        count += 1;
-        if count <= MAX_SINGLE_FLUSHES {
-            fs::fsync(reopen(found, OFlags::RDONLY)?)?;
-        }
-        Ok(())
-    })?;
-    if count > MAX_SINGLE_FLUSHES {
-        fs::syncfs(File::open(directory)?)?;
-    }
-    Ok(())
-}
-
-/// Refuses an archive that is compressed or has too many entries.
-fn check_limits(mut archive: impl BufRead) -> io::Result<()> {
-    if archive.fill_buf()?.first() != Some(&b'.') {
-        return Err(io::Error::other(
-            "the archive must be a plain tar file whose first name starts with a dot",
-        ));
-    }
-
-    let (mut tar, mut entries, mut bytes) = (TarReader::new(archive), 0, 0);
-    while let Some(member) = tar.next().map_err(io::Error::other)? {
-        entries += 1;
-        bytes += member.path.len();
-        if entries > MAX_ENTRIES || bytes > MAX_PATH_BYTES {
-            return Err(io::Error::other("the archive has too many entries"));
-        }
-    }
-    Ok(())
+        Ok(fs::fsync(reopen(found, OFlags::RDONLY)?)?)
+    })
 }
 
 /// Creates an empty file or directory, unless `path` exists.
@@ -406,46 +428,4 @@ pub(super) fn walk_all(
         visit(&path, &found, &stat)?;
     }
     Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// Returns an archive of the root directory and `count` entries named `name`.
-    fn archive(name: &str, count: usize) -> Vec<u8> {
-        let entry = |name: &str| {
-            let mut header = tar::Header::new_gnu();
-            header.set_entry_type(tar::EntryType::Directory);
-            header.set_size(0);
-            let mut builder = tar::Builder::new(Vec::new());
-            builder.append_data(&mut header, name, io::empty()).unwrap();
-            builder.get_ref().clone()
-        };
-        [entry("."), entry(name).repeat(count), vec![0; 1024]].concat()
-    }
-
-    fn error(bytes: &[u8]) -> String {
-        check_limits(bytes).unwrap_err().to_string()
-    }
-
-    #[test]
-    fn a_compressed_archive_is_refused() {
-        let long = "a".repeat(4000);
-        check_limits(archive(&long, 10).as_slice()).unwrap();
-
-        assert!(error(b"\x1f\x8b\x08").contains("plain tar file"));
-    }
-
-    mod limits_slow {
-        use super::*;
-
-        #[test]
-        #[ignore = "slow tier: tests/run.sh --full"]
-        fn an_archive_with_too_many_entries_is_refused() {
-            let long = "a".repeat(4000);
-            assert!(error(&archive("a", MAX_ENTRIES)).contains("too many"));
-            assert!(error(&archive(&long, MAX_PATH_BYTES / long.len() + 1)).contains("too many"));
-        }
-    }
 }

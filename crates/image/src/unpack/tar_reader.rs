@@ -42,8 +42,13 @@ impl<R: Read> TarReader<R> {
         }
     }
 
-    pub(crate) fn get_ref(&self) -> &R {
+    pub fn get_ref(&self) -> &R {
         &self.inner
+    }
+
+    /// Returns the number of bytes between the current position and the next header.
+    pub fn rest_of_member(&self) -> u64 {
+        self.remaining.saturating_add(self.padding)
     }
 
     pub(crate) fn into_inner(self) -> R {

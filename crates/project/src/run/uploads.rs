@@ -3,11 +3,14 @@
 use std::{
     fs,
     io::{self, BufWriter},
+    sync::Arc,
 };
 
-use shoal_api_types::client::{Client, Endpoint, Filters};
+use shoal_api_types::{
+    client::{Client, Endpoint, Filters},
+    wire::DeploymentVerdict,
+};
 use shoal_compose::Loaded;
-use shoal_image_name::digest::Digest;
 
 use super::{retry::concurrently, survey::FullSurvey};
 use crate::{
@@ -18,7 +21,7 @@ use crate::{
     translate::{
         forked,
         migrated::edits,
-        paths::{Uploads, content::Content, earlier::Earlier, has_binds, pin},
+        paths::{Uploads, archive::Archive, earlier::Earlier, has_binds, pin},
     },
 };
 
@@ -113,25 +116,22 @@ impl Uploads {
         self,
         api: &Client,
         stack: &Stack<'_>,
-        accepts_times: bool,
+        features: &DeploymentVerdict,
     ) -> Result<Vec<Upload>> {
         let lookups = self.0.into_iter().map(async |(path, mut content)| {
-            if !accepts_times || content.times.iter().all(Option::is_none) {
+            if !features.accepts_file_times || content.times.iter().all(Option::is_none) {
                 content.times.clear();
             }
-            let digest = content.digest().map_err(Error::file("read"));
-            let digest = digest.map_err(failed_upload(&path))?;
-            let id = match api.project_files(stack.0, digest.as_str()).await {
+            let archive = Archive::read(content, features.accepts_file_parts);
+            let archive = archive
+                .map_err(Error::file("read"))
+                .map_err(failed_upload(&path))?;
+            let id = match api.project_files(stack.0, archive.digest.as_str()).await {
                 Err(error) if error.is_not_found() => None,
                 found => Some(found.map_err(|e| failed_upload(&path)(e.into()))?.id),
             };
 
-            Ok(Upload {
-                path,
-                content,
-                digest,
-                id,
-            })
+            Ok(Upload { path, archive, id })
         });
         concurrently(lookups).await.into_iter().collect()
     }
@@ -140,8 +140,7 @@ impl Uploads {
 /// The content of one path.
 pub struct Upload {
     path: String,
-    content: Content,
-    digest: Digest,
+    archive: Archive,
     /// The ID of its files image, if the manager has it.
     id: Option<String>,
 }
@@ -155,18 +154,19 @@ impl Upload {
         desired: &mut Desired,
         provenance: &mut Provenance,
     ) -> Result {
-        let content = std::sync::Arc::new(self.content);
+        let archive = Arc::new(self.archive);
+        let content = &archive.content;
         let id = if let Some(id) = self.id {
             id
         } else {
-            let stored = content.clone().upload(api, stack.0, &self.digest).await;
+            let stored = archive.clone().upload(api, stack.0).await;
             stored.map_err(failed_upload(&self.path))?
         };
 
         let mut timed = None;
         if !content.times.is_empty() {
             let times = serde_json::to_vec(&content.times).expect("times are plain data");
-            let store = api.store_project_files(stack.0, self.digest.as_str());
+            let store = api.store_project_files(stack.0, archive.digest.as_str());
             let stored = store.flag("times", true).tar(io::Cursor::new(times)).await;
             timed = Some(
                 stored
@@ -176,7 +176,7 @@ impl Upload {
         }
 
         let id = pin(desired, &self.path, &id, timed.as_deref());
-        provenance.add(id, move || content.sources());
+        provenance.add(id, move || archive.content.sources());
         Ok(())
     }
 }
@@ -185,19 +185,28 @@ fn failed_upload(path: &str) -> impl Fn(Error) -> Error {
     move |error| error.wrap(format!("failed to send {path}: "), "; nothing was deployed")
 }
 
-impl Content {
-    /// Sends the archive, and returns the ID of its files image.
-    pub(crate) async fn upload(
-        self: std::sync::Arc<Self>,
-        api: &Client,
-        stack: &str,
-        digest: &Digest,
-    ) -> Result<String> {
+impl Archive {
+    /// Sends the parts that the manager lacks, and returns the ID of the files image.
+    async fn upload(self: Arc<Self>, api: &Client, stack: &str) -> Result<String> {
+        let (mut parts, digest) = (self.parts.clone(), self.digest.as_str());
+        if parts.len() > 1 {
+            let digests: Vec<_> = parts.iter().map(|part| part.digest.as_str()).collect();
+            let missing = api.missing_parts(stack, digest, &digests).await?;
+            for stored in parts
+                .iter_mut()
+                .filter(|part| !missing.contains(&part.digest))
+            {
+                stored.size = 0;
+            }
+        }
+
+        let store = api
+            .store_project_files(stack, digest)
+            .flag("parts", parts.len() > 1);
         let (reader, writer) = io::pipe().map_err(Error::file("pipe"))?;
         let reader = platform::async_reader(reader).map_err(Error::file("pipe"))?;
         // If this fails or a file has changed, the manager reports that the digest differs.
-        std::thread::spawn(move || self.write(BufWriter::with_capacity(64 << 10, writer)));
-        let store = api.store_project_files(stack, digest.as_str());
+        std::thread::spawn(move || self.write(&parts, BufWriter::with_capacity(64 << 10, writer)));
         Ok(store.tar(reader).await?.id)
     }
 }

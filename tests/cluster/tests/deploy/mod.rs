@@ -8,6 +8,7 @@ mod edits_slow;
 mod failures;
 mod groups;
 mod host_paths;
+mod large_paths;
 mod long_names;
 mod mutations_slow;
 mod networks;

@@ -76,6 +76,14 @@ impl Client {
         call.query("digest", digest).decode()
     }
 
+    /// Returns those `parts` of the archive `digest` that this manager lacks.
+    pub fn missing_parts(&self, stack: &str, digest: &str, parts: &[&str]) -> Call<Vec<String>> {
+        let call = self
+            .post(&["project-files", "missing"])
+            .query("stack", stack);
+        call.query("digest", digest).json(&parts).decode()
+    }
+
     /// Loads images from an archive. Attach the archive with [`Call::tar`].
     pub fn load_images(&self) -> Call<JsonStream<wire::Progress>> {
         self.post(&["images", "load"]).lines()

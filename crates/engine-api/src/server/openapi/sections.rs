@@ -313,8 +313,19 @@ fn deployments() -> Vec<Operation> {
                 "Stores a second image of an archive that was received before. The body is then \
                  a JSON list with `null` or `[[SECONDS, NANOSECONDS], HAS_HOLES]` for each member.",
             )
+            .optional::<bool>(
+                "parts",
+                "The body is a line with a JSON list of up to 256 `{\"Digest\", \"Size\"}`, followed \
+                 by those parts of the archive. A size of 0 selects a stored part. `digest` is \
+                 that of the parts' digests, separated by spaces.",
+            )
             .accepts(TAR)
             .returns(200, json::<wire::Committed>()),
+        Operation::new("POST /project-files/missing", "findMissingParts")
+            .doc("Takes the digests of an archive's parts, and returns those that this manager lacks.")
+            .with(archive)
+            .accepts(json::<Vec<String>>())
+            .returns(200, json::<Vec<String>>()),
         Operation::new("GET /project-files", "findProjectFiles")
             .doc("Returns the image's ID if this manager has received the archive before.")
             .with(archive)

@@ -12,6 +12,7 @@ use shoal_manager::{
     protection_notes, retained_notes, snapshot_volumes,
 };
 use shoal_types::{
+    format::FeatureLevel,
     object::{Kind, kind},
     spec::stack_of,
 };
@@ -75,6 +76,7 @@ pub(super) async fn check(
         supports_storage: true,
         supports_changes: true,
         accepts_file_times: true,
+        accepts_file_parts: state.supports(FeatureLevel::FILE_PARTS),
         traefik_labels: super::route_labels::reads_traefik_labels(&state),
         cdi_devices: devices.into_iter().cloned().collect(),
         ..wire::DeploymentVerdict::default()

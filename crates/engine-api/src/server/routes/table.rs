@@ -110,6 +110,7 @@ pub(in crate::server) fn routes() -> Vec<Route> {
         GET    "/distribution/{*name}/json"       Node,        Deploy(Filtered) => transfer::distribution;
         GET    "/project-files"                   Node,        Deploy(Filtered) => images::project_files::find;
         POST   "/project-files"                   Node,        Deploy(Filtered) => images::project_files::store;
+        POST   "/project-files/missing"           Node,        Deploy(Filtered) => images::project_files::missing_parts;
 
         POST   "/build"                           Node,        Admin   => build::classic::build;
         POST   "/build/cancel"                    Node,        Admin   => build::cancel;

@@ -13,7 +13,7 @@ use std::{
     borrow::Cow,
     collections::BTreeSet,
     fs::File,
-    io::{self, BufReader, Read as _, Write as _},
+    io::{self, BufReader, Read, Write as _},
     os::{
         fd::{AsRawFd as _, OwnedFd},
         unix::fs::{MetadataExt as _, fchown},
@@ -26,10 +26,10 @@ use rustix::{
     io::Errno,
 };
 use serde::{Deserialize, Deserializer, Serialize, de};
-use shoal_image::HashingWriter;
+use shoal_image::{HashingWriter, archive::Member};
 use shoal_types::project_files::{SINGLE_FILE, Update};
 
-use self::plan::{Entries, Entry, Format, Plan, Versions, family, is_media, is_same, split};
+use self::plan::{Entries, Entry, Format, Plan, Versions, is_media, is_same, split};
 use super::{
     project::walk_all,
     root::{Root, kind, open, reopen},
@@ -137,6 +137,37 @@ impl Incoming {
     }
 }
 
+/// The files of a new version that are as they were last shipped, and need not be extracted.
+#[derive(Default)]
+pub(super) struct Unchanged(Entries);
+
+impl Unchanged {
+    /// Adds the file `path` of an archive if `shipped` has had it with this mode and `data`.
+    pub(super) fn add(
+        &mut self,
+        shipped: &Shipped,
+        path: &[u8],
+        member: &Member,
+        data: &mut dyn Read,
+    ) -> io::Result<bool> {
+        let (path, manifest) = (key(path), &shipped.manifest);
+        let Some(old) = manifest.files.get(&path).filter(|old| {
+            let is_file = !matches!(old.format, Format::Directory | Format::Link);
+            is_file
+                && (old.size, old.mode) == (member.size, member.mode)
+                && manifest.pending.is_empty()
+        }) else {
+            return Ok(false);
+        };
+
+        let mut hasher = HashingWriter::new(io::sink());
+        io::copy(data, &mut hasher)?;
+        let is_same = hasher.finish().1.hex() == old.digest;
+        self.0.extend(is_same.then(|| (path, old.clone())));
+        Ok(is_same)
+    }
+}
+
 impl Shipped {
     /// Opens the directory `files` below `home`, which is relative to `volume`.
     pub(crate) fn open(volume: &Path, home: &[u8], files: &str) -> io::Result<Self> {
@@ -230,22 +261,21 @@ impl Shipped {
         Ok(writes)
     }
 
-    /// Plans the update to the files in `staging`, and changes nothing on disk.
-    pub(super) fn compare(&mut self, staging: &Path, update: Update) -> io::Result<Incoming> {
+    /// Plans the update to the files in `staging` and the `unchanged` ones. It changes nothing on disk.
+    pub(super) fn compare(
+        &mut self,
+        staging: &Path,
+        unchanged: Unchanged,
+        update: Update,
+    ) -> io::Result<Incoming> {
         self.record_pending()?;
         let (files, base) = (Root::new(open(staging)?), &self.manifest.files);
 
-        let entries = read_all(&files)?;
+        let Unchanged(mut entries) = unchanged;
+        entries.extend(read_all(&files)?);
 
-        let mut paths = BTreeSet::new();
-        for (path, entry) in base.iter().chain(&entries) {
-            match entry.format {
-                Format::Binary | Format::Sqlite => paths.extend(family(path)),
-                _ => paths.extend([path.clone()]),
-            }
-        }
         let mut found = Entries::new();
-        for path in paths {
+        for path in plan::examined(base, &entries) {
             let known = [base.get(&path), entries.get(&path)];
             let may_match = |size| known.iter().flatten().any(|entry| entry.size == size);
             found.extend(read(&self.files, &path, may_match)?.map(|entry| (path, entry)));

@@ -62,7 +62,7 @@ fn parents(path: &str) -> impl Iterator<Item = &str> {
 }
 
 /// Returns the paths that form one database with `path`, if it is a database or a journal.
-pub(super) fn family(path: &str) -> impl Iterator<Item = String> {
+fn family(path: &str) -> impl Iterator<Item = String> {
     let main = JOURNALS.iter().find_map(|end| path.strip_suffix(end));
     let main = main.unwrap_or(path);
     JOURNALS
@@ -71,11 +71,32 @@ pub(super) fn family(path: &str) -> impl Iterator<Item = String> {
         .map(move |end| format!("{main}{end}"))
 }
 
+fn is_changed(old: Option<&Entry>, new: Option<&Entry>) -> bool {
+    !is_same(old, new) || old.map(|e| e.mode) != new.map(|e| e.mode)
+}
+
+/// Returns the paths whose current content decides the plan. The unchanged ones matter only if a
+/// changed file may belong to a database.
+pub(super) fn examined(base: &Entries, new: &Entries) -> BTreeSet<String> {
+    let all = || base.iter().chain(new);
+    let differs = |path: &String| is_changed(base.get(path), new.get(path));
+    let needs_all = all().any(|(path, entry)| may_be_database(path, entry) && differs(path));
+
+    let mut paths = BTreeSet::new();
+    for (path, entry) in all().filter(|(path, _)| needs_all || differs(path)) {
+        match entry.format {
+            Format::Binary | Format::Sqlite => paths.extend(family(path)),
+            _ => paths.extend([path.clone()]),
+        }
+    }
+    paths
+}
+
 pub(super) struct Versions<'a> {
     /// The files as they were last shipped.
     pub(super) base: &'a Entries,
     pub(super) new: &'a Entries,
-    /// What the directory has at those paths, and in their [families](family).
+    /// What the directory has at the [examined] paths.
     pub(super) found: &'a Entries,
     pub(super) update: Update,
 }
@@ -113,8 +134,7 @@ impl Versions<'_> {
         let paths: BTreeSet<_> = self.base.keys().chain(self.new.keys()).collect();
         for path in paths {
             let (old, new) = (self.base.get(path), self.new.get(path));
-            let is_changed = !is_same(old, new) || old.map(|e| e.mode) != new.map(|e| e.mode);
-            let Some(entry) = new.or(old).filter(|_| is_changed) else {
+            let Some(entry) = new.or(old).filter(|_| is_changed(old, new)) else {
                 continue;
             };
 

@@ -41,7 +41,9 @@ impl Site {
     fn deploy(&self, files: &str, update: Update) -> String {
         let (staging, mut shipped) = (tempdir().unwrap(), self.open());
         write(staging.path(), files);
-        let incoming = shipped.compare(staging.path(), update).unwrap();
+        let incoming = shipped
+            .compare(staging.path(), Unchanged::default(), update)
+            .unwrap();
         shipped.apply(&incoming, files, &[]).unwrap();
         assert!(self.open().is_at(files));
         incoming.conflicts().join(" ")
@@ -124,7 +126,9 @@ fn any_version_can_follow_an_interrupted_update() {
         let (site, staging) = (Site::new(first, ""), tempdir().unwrap());
         write(staging.path(), second);
         let mut shipped = site.open();
-        let incoming = shipped.compare(staging.path(), Update::Stop).unwrap();
+        let incoming = shipped
+            .compare(staging.path(), Unchanged::default(), Update::Stop)
+            .unwrap();
         shipped.announce(&incoming, &[]).unwrap();
         fs::remove_file(site.path("z")).unwrap();
         for (path, new) in incoming.entries.iter().take(done) {
@@ -259,7 +263,9 @@ fn migrated_files_are_updated_unless_a_task_has_written_them() {
     write(staging.path(), "code=22 db=@2 written=2");
 
     shipped.migrated_at = Some(1);
-    let incoming = shipped.compare(staging.path(), Update::Stop).unwrap();
+    let incoming = shipped
+        .compare(staging.path(), Unchanged::default(), Update::Stop)
+        .unwrap();
     shipped.apply(&incoming, "2", &[]).unwrap();
     assert_eq!(incoming.conflicts(), ["db", "written"]);
     assert_eq!(site.files(), "code=22 db=@1 private=1 written=own");

@@ -3,7 +3,7 @@
 use std::{
     error::Error,
     io,
-    path::PathBuf,
+    path::{Path, PathBuf},
     sync::{Arc, atomic::Ordering},
     time::Duration,
 };
@@ -34,7 +34,7 @@ use tracing::warn;
 use super::{Worker, WorkerContext};
 use crate::{
     images::FetchError,
-    task::{blueprint::blueprint, confined, files},
+    task::{blueprint::blueprint, confined, files, mounts::anonymous_name},
 };
 
 /// The manager that has received new files reports them only after a spec names them.
@@ -190,6 +190,7 @@ impl Worker {
                 container: self.container.id(),
                 user: user.transpose()?.unwrap_or((0, 0)),
                 archive: None,
+                predecessor: None,
                 times: None,
                 inner: Vec::new(),
             };
@@ -259,6 +260,7 @@ impl Worker {
             container: blueprint.id,
             user: self.context.user(task, image)?,
             archive: None,
+            predecessor: None,
             times: None,
             inner: self.inner_mounts(task, blueprint, mount),
         };
@@ -285,8 +287,30 @@ impl Worker {
         };
         let (lease, archive) = self.archive(task, path, id).await?;
         request.archive = Some(archive);
+        request.predecessor = self.predecessor(task, mount);
         request.times = self.context.engine.images().project_times(&lease);
         Ok(Some((request, Some(lease))))
+    }
+
+    /// Returns the value of [`ProjectMount::predecessor`].
+    fn predecessor(&self, task: &Task, mount: &MountPoint) -> Option<PathBuf> {
+        let mut others = self.others_in_slot(task);
+        others.retain(|other| {
+            let mut mounts = other.spec.container.mounts.iter();
+            mounts.any(|own| own.read_only && Path::new(&own.target) == mount.target)
+        });
+        others.sort_by_key(|other| other.meta.created_at);
+
+        let volumes = self.context.engine.volumes();
+        let mut names = others
+            .iter()
+            .map(|other| anonymous_name(&other.id, &mount.target));
+        let name = names.rfind(|name| {
+            volumes
+                .get(name)
+                .is_ok_and(|own| own.labels.contains_key(PATH_LABEL))
+        });
+        Some(volumes.get(&name?).ok()?.mountpoint)
     }
 
     /// Removes the task's copies of shipped files, which the task history would otherwise keep.
@@ -309,13 +333,13 @@ impl Worker {
         }
     }
 
-    /// Leases the files image `id`, and returns the path of its archive.
+    /// Leases the files image `id`, and returns the parts of its archive.
     async fn archive(
         &self,
         task: &Task,
         path: &str,
         id: &str,
-    ) -> Result<(Lease, PathBuf), StepError> {
+    ) -> Result<(Lease, Vec<PathBuf>), StepError> {
         let (store, reference) = (self.context.engine.images(), project_files::reference(id));
         let deadline = Instant::now() + REPORT_TIMEOUT;
         let lease = loop {

@@ -3,7 +3,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
     fs::{self, Metadata},
-    io::{self, Read as _, Write},
+    io::{self, BufReader, Write as _},
     path::{Path, PathBuf},
     process::{Command, Stdio},
 };
@@ -110,7 +110,7 @@ fn fingerprint_of(content: &Content) -> Option<Fingerprint> {
                 found.len()
             )
             .ok()?;
-            io::copy(&mut platform::open_regular_file(source).ok()?, &mut out).ok()?;
+            io::copy(&mut open(source).ok()?, &mut out).ok()?;
         }
     }
 
@@ -127,6 +127,13 @@ fn fingerprint_of(content: &Content) -> Option<Fingerprint> {
     }
     let text = format!("{}:{}", names.join("."), out.finish().1.hex());
     Some(Fingerprint { text, changed })
+}
+
+pub(super) fn open(path: &Path) -> io::Result<BufReader<fs::File>> {
+    Ok(BufReader::with_capacity(
+        128 << 10,
+        platform::open_regular_file(path)?,
+    ))
 }
 
 /// Returns whether Git ignores `path`, or a sample of the files in it. The error is Git's, if a
@@ -206,20 +213,20 @@ pub(crate) struct Options<'a> {
 }
 
 #[derive(Debug)]
-struct Entry {
-    source: PathBuf,
-    name: PathBuf,
-    header: Header,
+pub(super) struct Entry {
+    pub(super) source: PathBuf,
+    pub(super) name: PathBuf,
+    pub(super) header: Header,
     /// What the header cannot hold. Only data has it, like `inode`.
-    pax_records: Vec<u8>,
-    inode: Option<(u64, u64)>,
+    pub(super) pax_records: Vec<u8>,
+    pub(super) inode: Option<(u64, u64)>,
     time: FileTime,
 }
 
 /// The entries of an archive. A missing path has none.
 #[derive(Debug, Default)]
 pub(crate) struct Content {
-    entries: Vec<Entry>,
+    pub(super) entries: Vec<Entry>,
     files: usize,
     bytes: u64,
     listed_at: (i64, i64),
@@ -352,12 +359,6 @@ impl Content {
         format!("{} {noun}, {}", self.files, human::size(self.bytes, 3))
     }
 
-    pub(crate) fn digest(&self) -> io::Result<Digest> {
-        let mut writer = HashingWriter::new(io::sink());
-        self.write(&mut writer)?;
-        Ok(writer.finish().1)
-    }
-
     pub(crate) fn sources(&self) -> Sources {
         let path = self
             .entries
@@ -375,44 +376,6 @@ impl Content {
             }),
             path,
         }
-    }
-
-    pub(crate) fn write(&self, out: impl Write) -> io::Result<()> {
-        let (mut archive, mut first_names) = (tar::Builder::new(out), BTreeMap::new());
-        for entry in &self.entries {
-            let (source, name, mut header) = (&entry.source, &entry.name, entry.header.clone());
-            let first = entry
-                .inode
-                .map(|inode| *first_names.entry(inode).or_insert(name));
-            if let Some(first) = first.filter(|first| *first != name) {
-                header.set_entry_type(EntryType::Link);
-                header.set_size(0);
-                archive.append_link(&mut header, name, first)?;
-                continue;
-            }
-            if !entry.pax_records.is_empty() {
-                let mut extended = Header::new_ustar();
-                extended.set_entry_type(EntryType::XHeader);
-                extended.set_size(entry.pax_records.len() as u64);
-                // A node accepts only an archive whose first name starts with a dot.
-                archive.append_data(&mut extended, ".pax", &entry.pax_records[..])?;
-            }
-            match header.entry_type() {
-                EntryType::Directory => archive.append_data(&mut header, name, io::empty())?,
-                EntryType::Symlink => {
-                    archive.append_link(&mut header, name, fs::read_link(source)?)?;
-                }
-                _ => {
-                    let mut file = platform::open_regular_file(source)?.take(header.size()?);
-                    archive.append_data(&mut header, name, &mut file)?;
-                    if file.limit() > 0 || file.into_inner().read(&mut [0])? > 0 {
-                        let message = format!("{} has changed; deploy again", source.display());
-                        return Err(io::Error::other(message));
-                    }
-                }
-            }
-        }
-        archive.into_inner()?.flush()
     }
 }
 

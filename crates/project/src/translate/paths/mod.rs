@@ -3,6 +3,7 @@
 //! [`sources`] collects the paths, [`decide`] chooses what each becomes, and [`rewrite`] changes
 //! the mounts. After the cluster has accepted the project, [`Upload::send`] stores the content.
 
+pub(crate) mod archive;
 pub(crate) mod checkout;
 pub(crate) mod content;
 pub(crate) mod decide;

@@ -70,7 +70,10 @@ fn deploy(text: &str, files: &[(&str, u64)], earlier: &Earlier) -> Result<Deploy
         pin(
             &mut desired,
             &path,
-            content.digest().unwrap().as_str(),
+            archive::Archive::read(content, true)
+                .unwrap()
+                .digest
+                .as_str(),
             None,
         );
     }

@@ -188,6 +188,8 @@ fn archives(api: &mut Client<'_>) {
 
     api.send("storeProjectFiles", &[STACK, digest], &archive);
     api.call("findProjectFiles", &[STACK, digest]);
+    let parts = json!([digest.1, digest.1]).to_string();
+    api.send("findMissingParts", &[STACK, digest], parts.as_bytes());
 }
 
 fn backups(host: &Host, api: &mut Client<'_>) {

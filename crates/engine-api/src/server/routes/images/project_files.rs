@@ -2,12 +2,13 @@
 
 use axum::body::Body;
 use http::StatusCode;
-use shoal_engine::image::{Digest, Hasher, ProjectFiles};
-use shoal_types::spec::MAX_STACK_NAME;
-use shoal_types::text::error_chain;
-use tokio::fs::File;
-use tokio_stream::StreamExt as _;
-use tokio_util::io::ReaderStream;
+use shoal_engine::image::{Digest, ProjectFiles};
+use shoal_types::{
+    project_files::{MAX_PARTS, Part},
+    spec::MAX_STACK_NAME,
+    text::error_chain,
+};
+use tokio::io::{AsyncBufRead, AsyncBufReadExt as _, AsyncReadExt as _, BufReader};
 
 use crate::{
     server::{
@@ -21,6 +22,9 @@ use crate::{
     wire,
 };
 
+/// Enough for the longest list of parts.
+const MAX_LIST_BYTES: u64 = 64 << 10;
+
 /// Returns the ID of the image of an archive that this manager has already received.
 pub(crate) async fn find(
     backend: Backend,
@@ -32,6 +36,62 @@ pub(crate) async fn find(
     let image = image.ok_or_else(|| ApiError::not_found("archive", files.digest.as_str()))?;
     let id = image.to_string();
     Ok(Json(wire::Committed { id }))
+}
+
+/// Returns those of the parts with these digests that this manager lacks.
+pub(crate) async fn missing_parts(
+    backend: Backend,
+    caller: Caller,
+    query: Query,
+    Json(digests): Json<Vec<String>>,
+) -> ApiResult<Json<Vec<String>>> {
+    let files = identity(&backend, &caller, &query, query.text("digest"))?;
+    let parsed = parse_parts(digests.iter())?;
+    let stored = backend
+        .engine
+        .images()
+        .claim_project_parts(&files, &parsed)
+        .await;
+    let missing = digests
+        .into_iter()
+        .zip(stored)
+        .filter(|(_, is_stored)| !is_stored);
+    Ok(Json(missing.map(|(digest, _)| digest).collect()))
+}
+
+fn parse_parts<'a>(digests: impl Iterator<Item = &'a String>) -> ApiResult<Vec<Digest>> {
+    let parsed: Option<Vec<_>> = digests.map(|digest| digest.parse().ok()).collect();
+    parsed
+        .filter(|all| (2..=MAX_PARTS).contains(&all.len()))
+        .ok_or_else(|| {
+            let message =
+                format!("list 2 to {MAX_PARTS} parts, with digests of the form sha256:HEX");
+            ApiError::bad_request(message)
+        })
+}
+
+/// Reads the first line of a body, which lists the parts of the archive `digest`.
+async fn read_parts(
+    body: impl AsyncBufRead + Unpin,
+    digest: &Digest,
+) -> ApiResult<Vec<(Digest, u64)>> {
+    let mut line = Vec::new();
+    let read = body.take(MAX_LIST_BYTES).read_until(b'\n', &mut line).await;
+    let parts = read
+        .ok()
+        .and_then(|_| serde_json::from_slice::<Vec<Part>>(&line).ok());
+    let parts = parts.filter(|parts| Digest::of(Part::list(parts).as_bytes()) == *digest);
+    let parts = parts.ok_or_else(|| {
+        ApiError::bad_request(
+            "the first line must be a JSON list of the parts that match the digest",
+        )
+    })?;
+
+    let digests = parse_parts(parts.iter().map(|part| &part.digest))?;
+    Ok(digests
+        .into_iter()
+        .zip(parts.iter().map(|part| part.size))
+        .collect())
 }
 
 /// Stores an archive as an image, and returns its ID.
@@ -55,6 +115,10 @@ pub(crate) async fn store(
         images
             .store_project_times(files, &content, reader(body))
             .await
+    } else if query.flag("parts") {
+        let mut body = BufReader::new(reader(body));
+        let parts = read_parts(&mut body, &files.digest).await?;
+        images.store_project_parts(files, parts, body).await
     } else {
         images.store_project_files(files, reader(body)).await
     };
@@ -71,23 +135,22 @@ async fn copy(
     require_admin(caller, "copy the files of a stack")?;
     let (images, source) = (backend.engine.images(), query.text("copy"));
     let image = images.get(source).ok();
-    let path = image.and_then(|image| images.project_archive(&image, image.files_stack()?));
-    let path = path.ok_or_else(|| ApiError::not_found("archive", source))?;
+    let archive = image.and_then(|image| images.project_archive(&image, image.files_stack()?));
+    let archive = archive.ok_or_else(|| ApiError::not_found("archive", source))?;
 
-    let unreadable = |error: std::io::Error| {
-        let message = format!("failed to read archive {source}: {error}");
-        ApiError::new(StatusCode::INTERNAL_SERVER_ERROR, message)
+    let files = identity(backend, caller, query, Digest::of(b"").as_str())?;
+    let identify = |parts: &[(Digest, u64)]| {
+        let part = |(digest, size): &(Digest, u64)| Part {
+            digest: digest.to_string(),
+            size: *size,
+        };
+        let digest = match parts {
+            [(whole, _)] => whole.clone(),
+            _ => Digest::of(Part::list(&parts.iter().map(part).collect::<Vec<_>>()).as_bytes()),
+        };
+        ProjectFiles { digest, ..files }
     };
-    let mut hasher = Hasher::default();
-    let mut chunks =
-        ReaderStream::with_capacity(File::open(&path).await.map_err(unreadable)?, 128 << 10);
-    while let Some(chunk) = chunks.next().await {
-        hasher.update(&chunk.map_err(unreadable)?);
-    }
-
-    let files = identity(backend, caller, query, hasher.finish().as_str())?;
-    let archive = File::open(&path).await.map_err(unreadable)?;
-    let stored = images.store_project_files(files, archive).await;
+    let stored = images.copy_project_files(archive, identify).await;
     let id = stored.map_err(|error| ApiError::bad_request(error_chain(&error)))?;
     Ok(Json(wire::Committed { id: id.to_string() }))
 }

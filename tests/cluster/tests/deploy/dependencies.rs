@@ -230,3 +230,28 @@ fn a_prestart_hook_keeps_its_volume_after_moving_to_another_node() {
     let elsewhere = format!("node.hostname!={home}");
     assert_ne!(deploy("2", &elsewhere, "step1 db1 step2 db2"), home);
 }
+
+/// A task becomes healthy only when the other service has started as often as its own.
+const PAIR: &str = r"
+x-paired: &paired
+  <<: *common
+  restart: always
+  command: sh -c 'echo >>/out/$$OWN; exec sleep 1000'
+  healthcheck: {test: 'cmp /out/a /out/b', interval: 100ms, start_period: 20s}
+services:
+  a: {<<: *paired, environment: {OWN: a}}
+  b: {<<: *paired, environment: {OWN: b}}
+";
+
+#[test]
+fn independent_services_start_and_restart_side_by_side() {
+    let host = host();
+    let (file, mount) = (host.path("s.yml"), format!("{}:/out", host.path("")));
+    fs::write(&file, format!("{COMMON}{PAIR}").replace(".:/out", &mount)).unwrap();
+
+    shoal(&host, &format!("deploy --yes -p s -f {file}"));
+    shoal(&host, "project -p s restart");
+    for name in ["a", "b"] {
+        assert_eq!(fs::read(host.path(name)).unwrap(), b"\n\n");
+    }
+}

@@ -221,3 +221,11 @@ fn removing_a_stack_deletes_the_builds_of_its_token_and_of_administrators() {
     shoal(host, "stack rm -vy shop");
     assert_eq!(images(), before);
 }
+
+#[test]
+fn a_ci_job_gets_the_address_of_every_manager() {
+    let cluster = cluster_tests::Cluster::formed(2, 1);
+    let output = shoal(cluster.host(0), "ci enable --stack shop");
+    let line = output.lines().find(|line| line.starts_with("SHOAL_HOST="));
+    assert_eq!(line.unwrap().matches("tcp://").count(), 2, "{output}");
+}

@@ -281,6 +281,24 @@ impl Shipped {
             found.extend(read(&self.files, &path, may_match)?.map(|entry| (path, entry)));
         }
 
+        let is_replaced = |(path, old): &(&String, &Entry)| {
+            old.is_directory() && entries.get(*path).is_some_and(|new| !new.is_directory())
+        };
+        let replaced: Vec<_> = found
+            .iter()
+            .filter(is_replaced)
+            .map(|(path, _)| bytes(path))
+            .collect();
+        for directory in replaced {
+            walk_all(&self.files, &directory, |path, _, _| {
+                let path = key(path);
+                if !found.contains_key(&path) {
+                    found.extend(read(&self.files, &path, |_| false)?.map(|entry| (path, entry)));
+                }
+                Ok(())
+            })?;
+        }
+
         // Only an edited file counts as shipped, so no checkout deletes those that it lacks.
         let mut base = Cow::Borrowed(base);
         for (path, old) in &found {
@@ -400,8 +418,8 @@ impl Shipped {
         }
     }
 
-    /// Gives `path` its version from `staging` in one step. It is skipped if the service has
-    /// removed its directory, or has files in a directory of that name.
+    /// Gives `path` its version from `staging` in one step. It is skipped if, since the plan was
+    /// made, the service has removed its directory or added files to a directory of that name.
     fn install(
         &mut self,
         staging: &Root,
@@ -414,7 +432,6 @@ impl Shipped {
             return Ok(());
         };
         let old = read(&self.files, path, |size| size == new.size)?;
-        let is_directory = |entry: &Entry| entry.format == Format::Directory;
         let mode = Mode::from_raw_mode(new.mode);
 
         if is_same(old.as_ref(), Some(new)) {
@@ -427,7 +444,7 @@ impl Shipped {
             }
             return Ok(());
         }
-        if old.iter().chain([new]).any(is_directory) && !remove(&parent, &name)? {
+        if old.iter().chain([new]).any(Entry::is_directory) && !remove(&parent, &name)? {
             return Ok(());
         }
         if path == SINGLE_FILE && old.is_some() && self.set_aside(&parent, new, replaced)? {

@@ -34,6 +34,12 @@ pub(super) struct Entry {
     pub(super) modified: (i64, i64),
 }
 
+impl Entry {
+    pub(super) fn is_directory(&self) -> bool {
+        self.format == Format::Directory
+    }
+}
+
 /// Compares only the content, because entrypoints often change modes and owners.
 pub(super) fn is_same(a: Option<&Entry>, b: Option<&Entry>) -> bool {
     a.map(|a| (a.format, &a.digest)) == b.map(|b| (b.format, &b.digest))
@@ -88,6 +94,11 @@ pub(super) fn examined(base: &Entries, new: &Entries) -> BTreeSet<String> {
             Format::Binary | Format::Sqlite => paths.extend(family(path)),
             _ => paths.extend([path.clone()]),
         }
+        paths.extend(
+            parents(path)
+                .filter(|own| !own.is_empty())
+                .map(str::to_owned),
+        );
     }
     paths
 }
@@ -96,7 +107,7 @@ pub(super) struct Versions<'a> {
     /// The files as they were last shipped.
     pub(super) base: &'a Entries,
     pub(super) new: &'a Entries,
-    /// What the directory has at the [examined] paths.
+    /// What the directory has at the [examined] paths, and in the directories that `new` replaces.
     pub(super) found: &'a Entries,
     pub(super) update: Update,
 }
@@ -162,7 +173,47 @@ impl Versions<'_> {
                 plan.conflicts.push(path.clone());
             }
         }
+        self.hold_back_blocked(&mut plan);
         plan
+    }
+
+    /// Turns a change into a conflict if the service's writes leave no place for it.
+    fn hold_back_blocked(&self, plan: &mut Plan) {
+        let changes: BTreeSet<&str> = plan.changes.iter().map(String::as_str).collect();
+        let is_directory =
+            |all: &Entries, path: &str| all.get(path).is_some_and(Entry::is_directory);
+
+        // A directory that keeps one of its files cannot be replaced, so it keeps all of them.
+        let kept = self
+            .found
+            .keys()
+            .filter(|path| !changes.contains(path.as_str()));
+        let occupied: BTreeSet<&str> = kept
+            .flat_map(|path| parents(path))
+            .filter(|path| {
+                changes.contains(path) && self.new.get(*path).is_some_and(|new| !new.is_directory())
+            })
+            .collect();
+        let has_place = |path: &str| {
+            parents(path).all(|own| {
+                own.is_empty()
+                    || is_directory(self.found, own)
+                    || (changes.contains(own) && is_directory(self.new, own))
+            })
+        };
+
+        let mut possible = Vec::new();
+        for path in changes.iter().copied() {
+            let new = self.new.get(path);
+            if occupied.contains(path) || (new.is_some_and(|new| new.size > 0) && !has_place(path))
+            {
+                plan.conflicts.push(path.to_owned());
+            } else if !parents(path).any(|parent| occupied.contains(parent)) {
+                possible.push(path.to_owned());
+            }
+        }
+        plan.conflicts.sort();
+        plan.changes = possible;
     }
 
     /// Returns whether the service has created, changed or deleted `path`.

@@ -65,6 +65,20 @@ impl Site {
 }
 
 #[test]
+fn a_file_for_which_the_service_has_left_no_place_is_a_conflict() {
+    for update in [Update::Stop, Update::Replace] {
+        let site = Site::new("a/sub/x=1 b/x=1 c/x=1 d=1", "a/sub/upload=own");
+        fs::remove_dir_all(site.path("b")).unwrap();
+        fs::remove_dir_all(site.path("c")).unwrap();
+        symlink("a", site.path("c")).unwrap();
+
+        let conflicts = site.deploy("a=2 b/x=1 b/y=2 c/x=1 c/y=2 d=2", update);
+        assert_eq!(conflicts, "a b/y c/y");
+        assert_eq!(site.files(), "a/sub/upload=own a/sub/x=1 d=2");
+    }
+}
+
+#[test]
 fn updates_and_rollbacks_change_only_what_the_service_has_not_written() {
     let first = "a=1 db=1 edited=1 old/x=1 swap/x=1 up/x=1";
     let site = Site::new(first, "db=own edited=own up/photo=own");

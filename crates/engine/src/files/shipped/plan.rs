@@ -205,7 +205,8 @@ impl Versions<'_> {
         let mut possible = Vec::new();
         for path in changes.iter().copied() {
             let new = self.new.get(path);
-            if occupied.contains(path) || (new.is_some_and(|new| new.size > 0) && !has_place(path))
+            if occupied.contains(path)
+                || (new.is_some_and(|new| new.size > 0 || new.is_directory()) && !has_place(path))
             {
                 plan.conflicts.push(path.to_owned());
             } else if !parents(path).any(|parent| occupied.contains(parent)) {

@@ -51,6 +51,9 @@ pub(super) async fn measure(plan: &Plan, side: &Side, report: &mut Report) -> Re
             site.shell.run(&deploy).await?;
             let change = format!("cd {name}; {CHANGE}");
             let series = site.sample(&case, &change, &deploy).await?;
+            // A node also examines the writable copies of other projects.
+            let remove = format!("shoal project -p {name} rm --volumes --yes");
+            site.shell.run(&remove).await?;
             compare(report, series, &mut tiny, count == 1);
         }
     }

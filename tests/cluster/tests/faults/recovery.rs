@@ -189,10 +189,10 @@ fn a_worker_keeps_its_volumes_after_leaving_the_swarm() {
     );
 
     let archive = manager.path("tar");
-    shoal(
-        manager,
-        &format!("volume export --output {archive} app_data"),
-    );
+    // An export fails if a replica starts during it, as both do after the reboot.
+    let export = format!("volume export --output {archive} app_data");
+    let export = || try_shoal(manager, &export);
+    wait_for("the export", export, |output| output.status.success());
     assert_eq!(
         fs::metadata(&archive).unwrap().permissions().mode() & 0o777,
         0o600

@@ -17,6 +17,7 @@ pub mod coverage;
 pub mod database;
 pub mod extension;
 pub mod firewall;
+pub mod forge;
 pub mod forge_url;
 pub mod fork;
 pub mod format;

@@ -38,6 +38,7 @@ const MAY_KNOW: &[(&str, &[&str])] = &[
         &[
             "shoal-acme",
             "shoal-api-types",
+            "shoal-forge",
             "shoal-raft-store",
             "shoal-transport",
             "shoal-types",
@@ -51,6 +52,7 @@ const MAY_KNOW: &[(&str, &[&str])] = &[
     ("shoal-storage", &["shoal-types"]),
     ("shoal-acme", &["shoal-types"]),
     ("shoal-oidc", &["shoal-types"]),
+    ("shoal-forge", &["shoal-types"]),
     ("shoal-network", &["shoal-process", "shoal-types"]),
     (
         "shoal-engine",

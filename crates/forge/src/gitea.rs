@@ -120,8 +120,9 @@ struct Pull {
 impl From<Pull> for PullRequest {
     fn from(pull: Pull) -> Self {
         // Any reader can open a pull request by pushing to `refs/for/` (AGit). Its head is in the
-        // repository itself, but is `refs/pull/N/head` and not a branch.
-        let has_branch = !pull.head.r#ref.starts_with("refs/");
+        // repository itself, but is no branch, so its label is empty. Its `ref` alone proves
+        // nothing: a list has `USER/TOPIC` there if a branch happens to have that name.
+        let has_branch = !pull.head.label.is_empty() && pull.head.label == pull.head.r#ref;
         let author = pull.user.map(|user| Author {
             // Deleted and built-in users have negative IDs.
             id: user.id.try_into().unwrap_or_default(),

@@ -39,7 +39,7 @@ const CALLERS_OWN: [&str; 12] = [
 /// The wait itself.
 const WAIT: [&str; 2] = ["project/src/run/wait.rs", "project/src/run/retry.rs"];
 /// One entry for each other sleep. They are timers, or wait for something outside the API.
-const SLEEPS: [&str; 15] = [
+const SLEEPS: [&str; 14] = [
     "commands/src/container/attach.rs",
     "commands/src/deploy/silence.rs",
     "commands/src/log_search.rs",
@@ -52,7 +52,6 @@ const SLEEPS: [&str; 15] = [
     "commands/src/top/screen.rs",
     "commands/src/top/screen.rs",
     "project/src/run/hazards.rs",
-    "project/src/run/lease.rs",
     "project/src/run/rehearsal/mod.rs",
     "project/src/run/urls.rs",
 ];

@@ -47,6 +47,9 @@ pub(crate) enum AlertCommand {
 
 #[derive(Debug, Args)]
 pub(crate) struct AddArgs {
+    /// Also announce the result of each deployment
+    #[arg(long)]
+    deployments: bool,
     /// Format of the messages: "json", "slack", "discord", "teams", "text" or "alertmanager" (default "json")
     #[arg(long, value_name = "string")]
     format: Option<String>,
@@ -76,6 +79,7 @@ const COLUMNS: Columns = Columns {
         ("Format", "FORMAT"),
         ("Receiver", "RECEIVER"),
         ("Stack", "STACK"),
+        ("Deployments", "DEPLOYMENTS"),
         ("Firing", "FIRING"),
         ("Status", "STATUS"),
         ("Error", "ERROR"),
@@ -126,6 +130,7 @@ async fn add(api: &Client, args: AddArgs) -> Result {
         stack: args.stack.unwrap_or_default(),
         interval: args.interval.unwrap_or_default().0,
         headers: headers(&args.header)?,
+        deployments: args.deployments,
     };
 
     api.create_alert(&spec).await?;
@@ -195,6 +200,7 @@ fn row(alert: &Alert) -> Row {
         .with("Format", &alert.format)
         .with("Receiver", &alert.receiver)
         .with("Stack", &alert.stack)
+        .with_value("Deployments", alert.deployments)
         .with("Firing", alert.firing)
         .with("Status", status)
         .with("Error", &alert.error)

@@ -18,7 +18,7 @@ use crate::{
     build,
     config::Config,
     container::{Signals, ended_by},
-    error::Result,
+    error::{CliError, Result, status_of},
     output::Terminal,
     platform, service,
     session::Session,
@@ -100,7 +100,7 @@ impl Caller for CommandLine {
                 let answer = async { UnixStream::connect(GATE).await?.read_u8().await };
                 answer
                     .await
-                    .map_err(crate::error::CliError::file("check for a newer commit"))?;
+                    .map_err(CliError::file("check for a newer commit"))?;
             }
             Ok(())
         }
@@ -109,6 +109,11 @@ impl Caller for CommandLine {
 
     fn cancellation(&self) -> Cancellation {
         first_of(catch_signals())
+    }
+
+    fn wants_undo(&self, cancellation: &CliError) -> bool {
+        let ctrl_c = ended_by(platform::SignalName::SIGINT);
+        status_of(cancellation) == status_of(&ctrl_c)
     }
 
     fn interruption(&self) -> Cancellation {

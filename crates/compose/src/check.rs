@@ -147,12 +147,13 @@ fn foreign_extension(path: &str, value: &Node) -> Option<String> {
 }
 
 /// The extensions that Shoal reads at the top level of a file.
-pub(super) const OWN_EXTENSIONS: [&str; 6] = [
+pub(super) const OWN_EXTENSIONS: [&str; 7] = [
     "x-auto-rollback",
     "x-error-pages",
     "x-rehearse",
     "x-restore-points",
     "x-shoal-mounts",
+    "x-timeout",
     "x-updates",
 ];
 

@@ -41,6 +41,7 @@ pub mod stored;
 pub mod syntax;
 #[cfg(test)]
 mod tests;
+mod timeouts;
 mod unsupported;
 mod updates;
 pub mod values;

@@ -14,6 +14,7 @@ use super::{
     restore_points::PointScope,
     service_parts::{Attachments, FileUse, Keyed, Mount, Port, Ulimit},
     startup::{Dependencies, Hook},
+    timeouts::TimeoutRule,
     updates::update_policy,
     values::{
         External, Feature, ListFile, Variables, Words, driver_options, health_test, hosts,
@@ -35,6 +36,7 @@ sections! {
         auto_rollback: Feature = "x-auto-rollback" with rollback_rule;
         rehearse: RehearsalRule = "x-rehearse";
         restore_points: PointScope = "x-restore-points";
+        timeout: TimeoutRule = "x-timeout";
         updates: Feature = "x-updates" with update_policy;
         error_pages: Map = "x-error-pages" with driver_options;
         mounts: Map = "x-shoal-mounts" with driver_options;

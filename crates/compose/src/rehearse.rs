@@ -83,7 +83,7 @@ fn command(node: &Node) -> Result<Vec<String>, Faults> {
     Ok(words)
 }
 
-fn duration(node: &Node) -> Result<Duration, Faults> {
+pub(super) fn duration(node: &Node) -> Result<Duration, Faults> {
     let time = Duration::from_nanos(GoDuration::read(node)?.0.try_into().unwrap_or(0));
     if !(Duration::from_secs(1)..=MAX_DURATION).contains(&time) {
         return Err(node.fault("must be from 1s to 24h"));

@@ -82,22 +82,57 @@ fn read_listeners(pid: u32) -> BTreeSet<SocketAddr> {
 
     // These files need no kernel module, but each read scans the whole host's connection table.
     let all = listed.unwrap_or_else(|_| {
-        let tables =
-            ["tcp", "tcp6"].map(|name| fs::read_to_string(format!("/proc/{pid}/net/{name}")));
-        let lines = tables.iter().flatten().flat_map(|table| table.lines());
-        lines.filter_map(parse_listener).collect()
+        let listeners = connections(pid)
+            .into_iter()
+            .filter(Connection::is_listening);
+        listeners.map(|own| own.local).collect()
     });
     all.into_iter()
         .filter(|addr| addr.ip() != Ipv4Addr::new(127, 0, 0, 11))
         .collect()
 }
 
-/// Parses a line of `/proc/net/tcp` or `tcp6`, where an address consists of 32-bit words in the host's byte order.
-fn parse_listener(line: &str) -> Option<SocketAddr> {
-    const LISTEN: &str = "0A";
+/// A TCP socket, as `/proc/net/tcp` lists it.
+#[derive(Debug, Clone, Copy)]
+pub struct Connection {
+    pub local: SocketAddr,
+    pub peer: SocketAddr,
+    /// The kernel's number for the TCP state.
+    pub state: u8,
+    pub inode: u64,
+}
+
+impl Connection {
+    pub fn is_listening(&self) -> bool {
+        self.state == 0x0A
+    }
+
+    /// Returns whether the state is `CLOSE_WAIT`.
+    pub fn is_closed_by_peer(&self) -> bool {
+        self.state == 0x08
+    }
+}
+
+/// Returns the TCP sockets in the network namespace of `pid`. This call blocks.
+pub fn connections(pid: u32) -> Vec<Connection> {
+    let tables = ["tcp", "tcp6"].map(|name| fs::read_to_string(format!("/proc/{pid}/net/{name}")));
+    let lines = tables.iter().flatten().flat_map(|table| table.lines());
+    lines.filter_map(parse_connection).collect()
+}
+
+fn parse_connection(line: &str) -> Option<Connection> {
     let mut fields = line.split_whitespace();
-    let (addr, port) = fields.nth(1)?.split_once(':')?;
-    fields.nth(1).filter(|state| *state == LISTEN)?;
+    Some(Connection {
+        local: parse_address(fields.nth(1)?)?,
+        peer: parse_address(fields.next()?)?,
+        state: u8::from_str_radix(fields.next()?, 16).ok()?,
+        inode: fields.nth(5)?.parse().ok()?,
+    })
+}
+
+/// An address consists of 32-bit words in the host's byte order.
+fn parse_address(text: &str) -> Option<SocketAddr> {
+    let (addr, port) = text.split_once(':')?;
     let mut bytes = Vec::new();
     for start in (0..addr.len()).step_by(8) {
         let word = u32::from_str_radix(addr.get(start..start + 8)?, 16).ok()?;
@@ -120,8 +155,14 @@ mod tests {
     fn listeners_are_read_from_the_kernel() {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         assert!(read_listeners(std::process::id()).contains(&listener.local_addr().unwrap()));
-        let line = |state| format!("0: {}:1F90 {0}:0000 {state} 0:0", "0".repeat(32));
-        assert_eq!(parse_listener(&line("0A")), "[::]:8080".parse().ok());
-        assert_eq!(parse_listener(&line("01")), None);
+        let line = |state| {
+            format!(
+                "0: {}:1F90 {0}:0000 {state} 0:0 0:0 0 0 0 7",
+                "0".repeat(32)
+            )
+        };
+        let [listener, open] = ["0A", "01"].map(|state| parse_connection(&line(state)).unwrap());
+        assert_eq!(listener.local, "[::]:8080".parse().unwrap());
+        assert!(listener.is_listening() && !open.is_listening());
     }
 }

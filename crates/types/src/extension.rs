@@ -357,6 +357,10 @@ extensions! {
         302 => hostnames: BTreeMap<String, String>;
         /// At its home's last report, this anonymous volume had no files, or only caches.
         303 => is_expendable: bool;
+        /// In the lease of a deployment.
+        304 => settlement: Option<Box<crate::object::Settlement>>;
+        /// Set if an alert announces deployments: the end of each stack's last announced one.
+        305 => announced: Option<BTreeMap<String, crate::Timestamp>>, level GUARDS;
     }
 
     /// Extension fields of an [`Assignments`](crate::wire::Assignments) set.

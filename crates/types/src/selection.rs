@@ -3,6 +3,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     path::Path,
+    time::Duration,
 };
 
 use serde::{Deserialize, Serialize};
@@ -57,6 +58,16 @@ pub struct SourceRecord {
     pub local: BTreeMap<String, String>,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub mounted: MountedVersions,
+    pub timeouts: Timeouts,
+}
+
+/// The limits of `x-timeout`. A deployment that exceeds one is cancelled.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Timeouts {
+    /// Counts from the first change.
+    pub deployment: Option<Duration>,
+    pub step: Option<Duration>,
 }
 
 /// For each service, the version of each path with configuration or code that it mounts in place.

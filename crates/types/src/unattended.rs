@@ -1,6 +1,6 @@
 //! The messages between the leader and the confined process that deploys a followed project.
 
-use std::{collections::BTreeMap, path::PathBuf};
+use std::{collections::BTreeMap, path::PathBuf, time::Duration};
 
 use serde::{Deserialize, Serialize};
 
@@ -29,6 +29,11 @@ pub const GATE: &str = "/gate.sock";
 /// Returns the process's name in the audit log and the history. No token can have it.
 pub fn caller_name(stack: &str) -> String {
     format!("follow:{stack}")
+}
+
+/// Like [`caller_name`], for the process that settles an abandoned deployment.
+pub fn settler_name(stack: &str) -> String {
+    format!("undo:{stack}")
 }
 
 /// One run of `shoal deploy --yes`.
@@ -72,9 +77,30 @@ pub struct Job {
     pub commit: Option<SourceCommit>,
     /// The branch or tag of that commit. Empty for the default branch.
     pub reference: String,
+    /// Set if the job deploys nothing new, and instead ends this deployment.
+    pub abandoned: Option<Abandoned>,
+}
+
+/// A deployment whose client has gone. The fields are those of its
+/// [`Settlement`](crate::object::Settlement).
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Abandoned {
+    pub since: Timestamp,
+    pub restored: Option<u64>,
+    pub timeout: Option<Duration>,
+    /// If this is set, the deployment is undone without a check.
+    pub cancellation: Option<String>,
 }
 
 impl Job {
+    /// Returns the process's name in the audit log and the history.
+    pub fn caller(&self) -> String {
+        match self.abandoned {
+            Some(_) => settler_name(&self.stack),
+            None => caller_name(&self.stack),
+        }
+    }
+
     /// Returns when an earlier run with the same inputs began to change production.
     pub fn applied_since(&self) -> Option<Timestamp> {
         Some(self.rollout.as_ref()?.since)

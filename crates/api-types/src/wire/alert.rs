@@ -20,6 +20,8 @@ object! {
         interval: i64 = "Interval" omitempty;
         /// Additional request headers, by name.
         headers: BTreeMap<String, Sensitive> = "Headers" omitempty;
+        /// Also sends the result of each deployment.
+        deployments: bool = "Deployments" omitempty;
     }
 
     Alert {
@@ -33,6 +35,7 @@ object! {
         interval: i64 = "Interval" omitempty;
         /// The names of the additional request headers. Their values are never returned.
         header_names: Vec<String> = "HeaderNames" omitempty;
+        deployments: bool = "Deployments" omitempty;
         /// The number of current problems that the alert reports.
         firing: usize = "Firing";
         /// The number of notices that the receiver has not accepted yet.

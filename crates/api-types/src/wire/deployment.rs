@@ -120,6 +120,29 @@ object! {
         lifetime: i64 = "Lifetime" omitempty;
         /// Adds the deployment to the history.
         details: Option<DeploymentDetails> = "Details" omitempty;
+        /// The nanoseconds for which a migration may continue if the client disappears.
+        timeout: i64 = "Timeout" omitempty;
+    }
+
+    /// The response of `POST /swarm/leases/ID/renew`.
+    LeaseRenewed {
+        /// Why the holder must undo its deployment. Unless it confirms that within two seconds,
+        /// the leader takes the lease and undoes the deployment itself.
+        cancellation: String = "Cancellation" omitempty;
+    }
+
+    /// The body of `POST /swarm/stacks/NAME/cancel`.
+    CancelRequest {
+        /// The user name for the history.
+        user: String = "User" omitempty;
+    }
+
+    /// The body of `POST /swarm/stacks/NAME/abort`. Both lists have IDs of the stack's tasks.
+    AbortRequest {
+        /// The tasks to interrupt, and to kill unless they end within a second.
+        stop: Vec<String> = "Stop" omitempty;
+        /// Further tasks whose PostgreSQL sessions are ended.
+        disconnect: Vec<String> = "Disconnect" omitempty;
     }
 
     /// The body of `POST /swarm/leases/ID/release`.

@@ -13,6 +13,17 @@ object! {
         is_partial: bool = "Partial";
         /// The services whose containers were changed or removed after the live deployment.
         modified: Vec<String> = "Modified" omitempty;
+        /// Present while a client deploys, and until the cluster has settled an abandoned deployment.
+        active: Option<ActiveDeployment> = "Active" omitempty;
+    }
+
+    ActiveDeployment {
+        /// The start of the deployment, or of the first unfinished one that it continues.
+        since: Time = "Since";
+        /// Why it is being undone, such as `was cancelled by ada`.
+        cancellation: String = "Cancellation" omitempty;
+        /// Its client has given up, or has stopped renewing the lease.
+        is_abandoned: bool = "Abandoned" omitempty;
     }
 
     DeploymentEntry {

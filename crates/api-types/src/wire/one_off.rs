@@ -18,6 +18,8 @@ object! {
         columns: u16 = "Columns" omitempty;
         /// The settings of a service of the same stack that is not deployed, to use instead.
         spec: Option<ServiceSpec> = "Spec" omitempty;
+        /// The number of the deployment that `Spec` is from. Its restrictions apply to the command.
+        deployment: Option<u64> = "Deployment" omitempty;
     }
 
     /// The response to `POST /services/{id}/one-off`.

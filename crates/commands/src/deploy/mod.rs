@@ -2,12 +2,15 @@
 //!
 //! "A deployment" in `ARCHITECTURE.md` describes each step and its failures.
 
+mod control;
 mod silence;
 #[cfg(test)]
 pub(crate) mod tests;
 pub(crate) mod unattended;
 
-use clap::{Args, ValueEnum};
+use std::time::Duration;
+
+use clap::{ArgGroup, Args, ValueEnum};
 use futures_util::FutureExt as _;
 use shoal_api_types::wire::{DataEntry, NEVER_EXPIRES, ProjectRestoreRequest};
 use shoal_project::{
@@ -37,7 +40,16 @@ use crate::{
     .visible_alias("file")
     .help("Path to a Compose file, or \"-\" to read from stdin (default \"compose.yaml\")")))]
 #[command(mut_arg("plan", |arg| arg.help("Build the images and show the planned changes without applying them")))]
+#[command(group(ArgGroup::new("control").conflicts_with_all([
+    "rollback", "update_images", "plan", "services", "prune", "pull", "no_cache", "expires", "lock_wait", "timeout", "rehearse",
+])))]
 pub(crate) struct DeployArgs {
+    /// Watch the running deployment and the output of its migrations, and exit with its result
+    #[arg(long, group = "control")]
+    attach: bool,
+    /// Stop the running or unfinished deployment and its migrations, and undo it
+    #[arg(long, group = "control")]
+    cancel: bool,
     #[command(flatten)]
     pub(crate) sources: compose::SourceArgs,
     /// Use the cluster, stack, files and variables of this entry of x-environments
@@ -76,6 +88,9 @@ pub(crate) struct DeployArgs {
         reason = "clap's type for a flag with an optional value"
     )]
     pub(crate) rollback: Option<Option<u64>>,
+    /// Cancel the deployment if it has not ended this long after its first change (default: x-timeout)
+    #[arg(long, value_name = "duration", value_parser = crate::token::lifetime)]
+    timeout: Option<i64>,
     /// Let the services lose the values of these variables, which this machine does not set
     #[arg(
         long,
@@ -133,7 +148,7 @@ enum Request {
 
 impl DeployArgs {
     pub(crate) fn reads_files(&self) -> bool {
-        self.rollback.is_none() && !self.update_images
+        self.rollback.is_none() && !(self.update_images || self.attach || self.cancel)
     }
 
     pub(crate) fn options(&self) -> Options {
@@ -146,6 +161,7 @@ impl DeployArgs {
             prunes: self.prune,
             with_registry_auth: self.with_registry_auth,
             lifetime: self.expires,
+            timeout: (self.timeout).map(|nanos| Duration::from_nanos(nanos.unsigned_abs())),
             services: self.services.clone(),
             carries_data: self.carry_data,
             carried: Vec::new(),
@@ -213,6 +229,7 @@ async fn attempt(session: &Session, args: &DeployArgs) -> Result {
     let cx = &session.for_stack(&name).engine();
     match args.rollback {
         Some(number) => roll_back(cx, args, &name, number).boxed_local().await,
+        None if args.attach || args.cancel => control::run(cx, args, &name).boxed_local().await,
         None => update_images(cx, args, &name).boxed_local().await,
     }
 }
@@ -259,6 +276,9 @@ async fn update_images(cx: &Context, args: &DeployArgs, name: &str) -> Result {
 }
 
 async fn roll_back(cx: &Context, args: &DeployArgs, name: &str, number: Option<u64>) -> Result {
+    let number = control::clear_way(cx, args, name, number)
+        .boxed_local()
+        .await?;
     if args.with_data {
         let request = ProjectRestoreRequest {
             rollback: true,

@@ -10,9 +10,9 @@ use futures_util::FutureExt as _;
 use shoal_api_types::{
     channel::{Channel, Event, Message, Stream},
     client::{Client, Filters, Hijacked},
-    wire::{OneOffCreated, OneOffRequest, TaskState},
+    wire::{OneOffCreated, OneOffRequest, ServiceSpec, TaskState},
 };
-use shoal_project::{ops::undeployed, run::wait::Wait, text::printable};
+use shoal_project::{model::history::History, ops::undeployed, run::wait::Wait, text::printable};
 use tokio::time::timeout;
 
 use super::Project;
@@ -38,6 +38,9 @@ const MAX_INTERRUPTS: u32 = 3;
 #[derive(Debug, Args)]
 #[command(override_usage = "shoal project run [OPTIONS] SERVICE [COMMAND] [ARG...]")]
 pub(super) struct RunArgs {
+    /// Use the image, variables and files that the service had in this deployment
+    #[arg(long, value_name = "int")]
+    deployment: Option<u64>,
     /// Override the entrypoint
     #[arg(long, value_name = "command")]
     entrypoint: Option<ShellWords>,
@@ -93,7 +96,20 @@ pub(super) async fn run(project: &Project<'_>, args: &RunArgs) -> Result {
     let mut request = request(args)?;
     let services = project.services().await?;
 
+    // The command ends if its owner is removed, as the jobs of a deployment are.
+    let lasting = services.iter().find(|service| !service.spec.mode.is_job());
+    let owner = lasting.unwrap_or(&services[0]);
+
     let job = match project.find(&services, &args.service) {
+        found if let Some(number) = args.deployment => {
+            request.spec = Some(
+                recorded(project, number, &args.service)
+                    .boxed_local()
+                    .await?,
+            );
+            api.create_one_off(&found.unwrap_or(owner).id, &request)
+                .await
+        }
         Ok(service) => api.create_one_off(&service.id, &request).await,
         Err(unknown) => {
             let cx = &project.session.engine();
@@ -107,10 +123,6 @@ pub(super) async fn run(project: &Project<'_>, args: &RunArgs) -> Result {
             let spec = output::diverted(spec.boxed_local()).await?.ok_or(unknown)?;
             let auth = registry_auth(project.session, &spec, args.with_registry_auth)?;
             request.spec = Some(spec);
-
-            // The command ends if its owner is removed, as the jobs of a deployment are.
-            let lasting = services.iter().find(|service| !service.spec.mode.is_job());
-            let owner = lasting.unwrap_or(&services[0]);
             api.create_one_off(&owner.id, &request)
                 .registry_auth(auth.as_deref())
                 .await
@@ -141,6 +153,25 @@ pub(super) async fn run(project: &Project<'_>, args: &RunArgs) -> Result {
     // If this fails, the leader removes the job.
     let _ = timeout(REMOVAL_TIMEOUT, api.remove_service(&job.id)).await;
     result
+}
+
+/// Returns the spec that the service `key` had in the deployment `number`.
+async fn recorded(project: &Project<'_>, number: u64, key: &str) -> Result<ServiceSpec> {
+    let (stack, api) = (project.stack(), &project.session.api);
+    let history = History::read(api, &stack).await?;
+    let specs = &history.target(Some(number), &[])?.services;
+
+    let name = stack.scope(&key.replace('.', "-"));
+    let found = specs
+        .iter()
+        .find(|spec| spec.name == name || spec.name == key);
+    found.cloned().ok_or_else(|| {
+        let names: Vec<_> = specs.iter().map(|spec| stack.short_name(&spec.name)).collect();
+        CliError::message(format!(
+            "deployment {number} has recorded no service {key:?}. Services that run once are not recorded, so choose one with the same image: {}",
+            names.join(", ")
+        ))
+    })
 }
 
 fn request(args: &RunArgs) -> Result<OneOffRequest> {
@@ -178,6 +209,7 @@ fn request(args: &RunArgs) -> Result<OneOffRequest> {
         rows,
         columns,
         spec: None,
+        deployment: args.deployment,
     })
 }
 

@@ -82,7 +82,7 @@ impl Runner {
         let Some(api) = self.api.get() else {
             return Err(GitErrorKind::Local.error("the manager is still starting"));
         };
-        let api = api.clone().for_follower(&job.stack, grant.clone());
+        let api = api.clone().for_follower(&job, grant.clone());
         let Some(git) = git else {
             let work = self.workspaces.create().await?;
             let root = work.join(workspace::ROOT);

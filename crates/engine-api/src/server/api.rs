@@ -63,8 +63,8 @@ impl Api {
 
     /// Serves the cluster's own deployment of `stack`, which has the access of `grant`.
     #[must_use]
-    pub fn for_follower(mut self, stack: &str, grant: Grant) -> Self {
-        self.caller = Caller::follower(stack, grant);
+    pub fn for_follower(mut self, job: &shoal_types::unattended::Job, grant: Grant) -> Self {
+        self.caller = Caller::follower(job.caller(), grant);
         self
     }
 

@@ -2,7 +2,7 @@
 
 use shoal_types::object::{AlertFormat, Notice};
 
-use super::notifier::CRITICAL;
+use super::{announce, notifier::CRITICAL};
 
 const MAX_LISTED: usize = 20;
 /// A text of this many bytes has room for its title and the start of one problem.
@@ -29,7 +29,22 @@ pub(super) fn text(name: &str, format: AlertFormat, notices: &[Notice], limit: u
     notices.sort_by_key(|notice| (notice.ended.is_some(), notice.severity != CRITICAL));
 
     let firing = notices.partition_point(|notice| notice.ended.is_none());
-    let counts = [(firing, "firing"), (notices.len() - firing, "resolved")];
+    let deployments = notices
+        .iter()
+        .filter(|own| own.kind == announce::KIND)
+        .count();
+    let counts = [
+        (firing, "firing"),
+        (notices.len() - firing - deployments, "resolved"),
+        (
+            deployments,
+            if deployments == 1 {
+                "deployment"
+            } else {
+                "deployments"
+            },
+        ),
+    ];
     let counts = counts.iter().filter(|(count, _)| *count > 0);
     let counts: Vec<_> = counts.map(|(n, word)| format!("{n} {word}")).collect();
     let title = format!("Shoal alert {name}: {}", counts.join(", "));
@@ -57,6 +72,9 @@ pub(super) fn text(name: &str, format: AlertFormat, notices: &[Notice], limit: u
 }
 
 fn describe(notice: &Notice) -> String {
+    if notice.kind == announce::KIND {
+        return format!("[{}] {}: {}", notice.severity, notice.stack, notice.message);
+    }
     let tag = notice.ended.map_or(&*notice.severity, |_| "resolved");
     let line = format!("[{tag}] {}: {}", notice.object, notice.message);
     if notice.ended.is_some() || notice.command.is_empty() {

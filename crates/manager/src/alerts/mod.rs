@@ -1,5 +1,6 @@
 //! Sends the list of problems to webhooks, at least once. `notifier` decides, `payload` formats, and the rest does the IO.
 
+mod announce;
 mod chat;
 mod deliver;
 mod notifier;

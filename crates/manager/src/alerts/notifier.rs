@@ -105,6 +105,12 @@ impl Notifier {
         }
     }
 
+    /// Adds notices that have already ended. They are dropped while the outbox is full.
+    pub(super) fn announce(&mut self, news: Vec<Notice>) {
+        let room = MAX_NOTICES.saturating_sub(self.state.notices.len());
+        self.state.notices.extend(news.into_iter().take(room));
+    }
+
     pub(super) fn delivered(&mut self, now: Now) {
         (self.failures, self.first_failure) = (0, None);
         self.next_repeat = now.elapsed + self.state.interval;

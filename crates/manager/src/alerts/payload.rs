@@ -10,7 +10,7 @@ use shoal_types::{
     object::{Alert, AlertFormat, Notice},
 };
 
-use super::chat;
+use super::{announce, chat};
 
 /// Alertmanager resolves an alert that has not been repeated for this many intervals.
 const VALID_INTERVALS: u32 = 4;
@@ -32,6 +32,8 @@ struct JsonBody<'a> {
     alert: &'a str,
     cluster: &'a str,
     problems: Vec<JsonProblem<'a>>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    deployments: Vec<Value>,
 }
 
 #[derive(Serialize)]
@@ -79,11 +81,16 @@ impl Message<'_> {
                 "allowed_mentions": {"parse": []},
             })),
             AlertFormat::Teams => serde_json::to_string(&teams_card(&self.text())),
-            AlertFormat::Json => serde_json::to_string(&JsonBody {
-                alert: &self.alert.name,
-                cluster: self.cluster,
-                problems: notices.map(json_problem).collect(),
-            }),
+            AlertFormat::Json => {
+                let (deployments, problems): (Vec<_>, Vec<_>) =
+                    notices.partition(|notice| notice.kind == announce::KIND);
+                serde_json::to_string(&JsonBody {
+                    alert: &self.alert.name,
+                    cluster: self.cluster,
+                    problems: problems.into_iter().map(json_problem).collect(),
+                    deployments: deployments.into_iter().map(json_deployment).collect(),
+                })
+            }
             AlertFormat::Alertmanager => {
                 let alerts: Vec<_> = notices.map(|notice| self.alertmanager(notice)).collect();
                 serde_json::to_string(&alerts)
@@ -182,6 +189,18 @@ fn json_problem(notice: &Notice) -> JsonProblem<'_> {
         since: rfc3339(notice.since),
         ended: notice.ended.map(rfc3339),
     }
+}
+
+fn json_deployment(notice: &Notice) -> Value {
+    json!({
+        "stack": notice.stack,
+        "number": notice.object,
+        "result": notice.severity,
+        "message": notice.message,
+        "command": notice.command,
+        "started": rfc3339(notice.since),
+        "ended": notice.ended.map(rfc3339),
+    })
 }
 
 fn rfc3339(at: Timestamp) -> String {

@@ -1,6 +1,10 @@
 //! Runs a loop for each alert, on every manager. Nothing runs while the cluster has no alert.
 
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use shoal_raft_store::{Change, Leadership, State};
@@ -15,6 +19,7 @@ use tokio::{
 };
 
 use super::{
+    announce,
     deliver::{cluster_id, deliver},
     notifier::{CRITICAL, Notifier, Now, View},
 };
@@ -64,7 +69,7 @@ async fn serve(port: &Port, node: NodeId, alert: Arc<Alert>) -> Id<kind::Alert> 
         alert: &alert,
         started: Instant::now(),
     };
-    let mut leading: Option<(Leadership, Notifier)> = None;
+    let mut leading: Option<(Leadership, Outbox)> = None;
     // Nothing can be committed without a leader, so this outbox is only in memory. The outage affects every stack.
     let own_state = AlertState {
         stack: String::new(),
@@ -83,9 +88,14 @@ async fn serve(port: &Port, node: NodeId, alert: Arc<Alert>) -> Id<kind::Alert> 
         let tick = tick(&port.store.state());
         leading.take_if(|(term, _)| *term != leadership);
         if leadership.is_leader() {
-            let (_, notifier) = leading
-                .get_or_insert_with(|| (leadership, Notifier::new(stored.body.clone(), tick)));
-            sender.lead(notifier, leadership).await;
+            let (_, outbox) = leading.get_or_insert_with(|| {
+                let outbox = Outbox {
+                    notifier: Notifier::new(stored.body.clone(), tick),
+                    announced: stored.extensions.announced.clone(),
+                };
+                (leadership, outbox)
+            });
+            sender.lead(outbox, leadership).await;
         }
         // A heartbeat from a manager without a leader would hide the outage.
         if alert.body.format != AlertFormat::Heartbeat {
@@ -115,6 +125,12 @@ fn tick(state: &State) -> Duration {
     (period / 5).clamp(Duration::from_millis(100), Duration::from_secs(1))
 }
 
+/// The progress of an alert. Its parts are committed together, so no deployment is announced twice.
+struct Outbox {
+    notifier: Notifier,
+    announced: Option<BTreeMap<String, Timestamp>>,
+}
+
 struct Sender<'a> {
     port: &'a Port,
     node: NodeId,
@@ -130,22 +146,32 @@ impl Sender<'_> {
         }
     }
 
-    async fn lead(&self, notifier: &mut Notifier, term: Leadership) {
+    async fn lead(&self, outbox: &mut Outbox, term: Leadership) {
+        if let Some(announced) = &mut outbox.announced {
+            let news = announce::news(
+                &self.port.store.state(),
+                self.alert,
+                announced,
+                clock::now(),
+            );
+            outbox.notifier.announce(news);
+        }
+
         let current = self.port.hub.problems.borrow().clone();
         let list = current.iter().flat_map(|problems| &problems.list);
         // A reboot needs attention only if a service stays down, which is another problem.
         let list =
             list.filter(|problem| problem.kind != crate::problems::ProblemKind::NodeStarting);
         let problems: Vec<Notice> = list.map(notice).collect();
-        let due = notifier.step(View {
+        let due = outbox.notifier.step(View {
             problems: &problems,
             is_complete: current.is_some_and(|problems| problems.is_complete),
             now: self.now(),
         });
-        self.commit(notifier.state(), term).await;
+        self.commit(outbox, term).await;
         if let Some(notices) = due {
-            self.send(notifier, &notices).await;
-            self.commit(notifier.state(), term).await;
+            self.send(&mut outbox.notifier, &notices).await;
+            self.commit(outbox, term).await;
         }
     }
 
@@ -172,9 +198,9 @@ impl Sender<'_> {
         worst.is_some_and(|fault| fault.kind == FaultKind::Stalled)
     }
 
-    /// Stores `body` if it has changed. A failure does not stop deliveries, because a full disk must still be reported; the
+    /// Stores `outbox` if it has changed. A failure does not stop deliveries, because a full disk must still be reported; the
     /// next tick tries again.
-    async fn commit(&self, body: &AlertState, term: Leadership) {
+    async fn commit(&self, outbox: &Outbox, term: Leadership) {
         if self.is_stalled() {
             return;
         }
@@ -182,11 +208,14 @@ impl Sender<'_> {
         let store = &self.port.store;
         let stored = store.state().get(self.alert.id).cloned();
         let is_leader = *store.leadership().borrow() == term;
-        let Some(stored) = stored.filter(|stored| is_leader && stored.body != *body) else {
+        let (body, announced) = (outbox.notifier.state(), &outbox.announced);
+        let differs =
+            |stored: &Arc<Alert>| stored.body != *body || stored.extensions.announced != *announced;
+        let Some(stored) = stored.filter(|stored| is_leader && differs(stored)) else {
             return;
         };
         let mut alert = Alert::clone(&stored);
-        alert.body = body.clone();
+        (alert.body, alert.extensions.announced) = (body.clone(), announced.clone());
         let change = Change::update_named(stored.meta.version, alert.into());
         if let Err(error) = store.propose(propose::command(vec![change])).await {
             let alert = &stored.name;

@@ -34,6 +34,9 @@ impl Control {
         for _ in 0..ATTEMPTS {
             let state = self.state().await?;
             let changes = lease::decide(&state, id, &request, clock::now())?;
+            if changes.is_empty() {
+                return Ok(());
+            }
             match self.send(changes).await {
                 Err(ProposeError::Rejected(
                     Rejection::OutOfSequence { .. } | Rejection::NotFound { .. },

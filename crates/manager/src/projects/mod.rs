@@ -11,6 +11,7 @@ pub mod lease;
 pub mod logins;
 pub mod migrate;
 pub mod points;
+pub mod settle;
 mod stack_record;
 pub mod stacks;
 #[cfg(test)]

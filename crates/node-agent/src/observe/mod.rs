@@ -1,5 +1,6 @@
 //! Observes the [`Behavior`] of tasks for the leader. Nothing runs inside a container for this.
 
+mod abort;
 mod files;
 mod pages;
 mod processes;
@@ -50,6 +51,11 @@ pub(crate) async fn report(context: &WorkerContext, request: &str) -> String {
 async fn observe(context: &WorkerContext, task: &Task, probe: &Probe) -> Option<Behavior> {
     let (engine, id) = (&context.engine, task.id.container());
     if engine.runtime().is_fake() {
+        return Some(Behavior::default());
+    }
+
+    if let Some(abort) = &probe.abort {
+        abort::perform(context, task, abort).await;
         return Some(Behavior::default());
     }
 

@@ -1,5 +1,7 @@
 //! What a caller asks of an operation.
 
+use std::time::Duration;
+
 use shoal_api_types::wire::DataEntry;
 
 #[derive(Debug, Clone, Default)]
@@ -9,6 +11,8 @@ pub struct Options {
     pub with_registry_auth: bool,
     /// The value of `--expires`.
     pub lifetime: Option<i64>,
+    /// The value of `--timeout`.
+    pub timeout: Option<Duration>,
     /// The keys of the services to deploy. Empty for all.
     pub services: Vec<String>,
     /// Gives each renamed volume the data of the volume that it replaces.

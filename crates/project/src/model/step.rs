@@ -269,6 +269,23 @@ impl Step {
         }
     }
 
+    /// Returns whether the step mostly waits, for tasks or for a copy of data.
+    pub(crate) fn takes_time(&self) -> bool {
+        matches!(
+            self,
+            Self::Await(..)
+                | Self::AwaitStop(_)
+                | Self::AwaitSurplus { .. }
+                | Self::AwaitNoTasks
+                | Self::AwaitDependencies(_)
+                | Self::AwaitRunning(_)
+                | Self::PreStart(_)
+                | Self::Point { .. }
+                | Self::Snapshot(_)
+                | Self::CopyVolume { .. }
+        )
+    }
+
     /// Returns the name of the service that the step is about.
     pub fn service(&self) -> Option<&str> {
         match self {

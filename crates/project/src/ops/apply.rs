@@ -2,7 +2,12 @@
 
 use futures_util::{FutureExt as _, future::LocalBoxFuture};
 use shoal_api_types::wire::LeaseSpec;
-use shoal_types::{behavior::LossKind, object::project::Action, unattended::Outcome};
+use shoal_types::{
+    behavior::LossKind,
+    object::project::Action,
+    selection::{SourceRecord, Timeouts},
+    unattended::Outcome,
+};
 
 use super::rollback;
 use crate::{
@@ -70,6 +75,7 @@ impl Proposal {
             on_loss: self.options.on_loss,
             needs_rollback: false.into(),
             quiet: self.options.quiet,
+            timeouts: self.timeouts(),
         };
 
         if let Some(settings) = &self.rehearsal {
@@ -110,6 +116,25 @@ impl Proposal {
                 }
             }
             (result, _) => result,
+        }
+    }
+
+    /// A deployment without files has the limits of the live one. A rollback has none, because
+    /// cancelling it would bring the faulty release back.
+    fn timeouts(&self) -> Timeouts {
+        let recipe = self
+            .origin
+            .recipe
+            .as_ref()
+            .or(self.survey.history.recipe.as_ref());
+        let sources = recipe.and_then(|own| SourceRecord::parse(&own.sources));
+        let stored = sources
+            .filter(|_| self.restored.is_none())
+            .unwrap_or_default()
+            .timeouts;
+        Timeouts {
+            deployment: self.options.timeout.or(stored.deployment),
+            ..stored
         }
     }
 

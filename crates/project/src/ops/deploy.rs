@@ -173,6 +173,9 @@ async fn from_files(
             !options.services.is_empty(),
         )
     });
+    if let Some(files) = &mut source.files {
+        files.record.timeouts = loaded.project.timeout.timeouts;
+    }
     let prepared = prepare::run(cx, options, loaded, survey, Stack(&name), checkout)
         .boxed_local()
         .await;

@@ -8,7 +8,7 @@ use shoal_types::object::project::Action;
 
 use crate::{
     error::{Error, Result},
-    model::{options::Options, stack::Stack, survey::Survey},
+    model::{history::Record, options::Options, stack::Stack, survey::Survey},
     plan::{
         adjust,
         hazards::{secrets::kept_logins, view::View},
@@ -32,8 +32,31 @@ pub async fn plan(
         tokio::join!(Manager::read(cx), Box::pin(Survey::read(cx, name, false)));
     let (_, survey) = (manager?, survey?);
     survey.check(Action::Deploy)?;
+    let record = survey
+        .history
+        .target(number, &survey.existing.services)?
+        .clone();
+    let is_default = number.is_none();
+    Box::pin(of_record(
+        cx,
+        survey,
+        record,
+        (keeps_variables, is_default),
+        options,
+    ))
+    .await
+}
+
+/// Plans the return to `record`, which `is_default` if the user has not named it.
+pub(super) async fn of_record(
+    cx: &Context,
+    survey: Survey,
+    mut record: Record,
+    (keeps_variables, is_default): (bool, bool),
+    options: Options,
+) -> Result<Proposal> {
+    let name = survey.name.as_str();
     let (stack, now, history) = (&Stack(name), survey.snapshot(), &survey.history);
-    let mut record = history.target(number, &now.services)?.clone();
 
     let mut notes = Vec::new();
     for spec in &mut record.services {
@@ -45,11 +68,7 @@ pub async fn plan(
 
     let (mut plan, names) = rollback::plan(&record, history, &now)?;
     adjust::resume(&mut plan, &survey);
-    if keeps_variables
-        && number.is_none()
-        && history.unfinished.is_none()
-        && plan.lines().is_empty()
-    {
+    if keeps_variables && is_default && history.unfinished.is_none() && plan.lines().is_empty() {
         return Err(Error::message(format!(
             "with the current variables, deployment {} is the same as the running one. Give --rollback the number of an earlier one from: shoal project -p {name} history",
             record.number

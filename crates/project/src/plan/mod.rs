@@ -21,6 +21,7 @@ pub(crate) mod recipe;
 pub(crate) mod rehearsal;
 pub mod rename;
 pub mod rollback;
+pub(crate) mod running;
 pub mod safety;
 pub mod schedule;
 pub(crate) mod snapshots;

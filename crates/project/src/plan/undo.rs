@@ -116,27 +116,27 @@ fn successor<'a>(
 
 /// Returns the update that gives `old` the image of `new`. The rest of its spec is restored,
 /// because the other services return to the old name, network and passwords.
-fn with_image_of(old: &Service, new: &Service) -> ServiceSpec {
-    let mut spec = old.spec.clone();
-    if mounts(&old.spec)
+pub(crate) fn with_image_of(old: &ServiceSpec, new: &ServiceSpec) -> ServiceSpec {
+    let mut spec = old.clone();
+    if mounts(old)
         .iter()
         .filter(|mount| holds_data(mount))
         .all(|mount| {
-            mounts(&new.spec)
+            mounts(new)
                 .iter()
                 .any(|other| (&other.source, &other.target) == (&mount.source, &mount.target))
         })
     {
-        new.spec.image().clone_into(&mut spec.container_mut().image);
+        new.image().clone_into(&mut spec.container_mut().image);
     } else {
         // The data is where the new mounts, variables and command together say.
         spec.task_template
             .container_spec
-            .clone_from(&new.spec.task_template.container_spec);
+            .clone_from(&new.task_template.container_spec);
     }
     if let (Some(own), Some(other)) = (
         &mut spec.task_template.placement,
-        &new.spec.task_template.placement,
+        &new.task_template.placement,
     ) {
         own.platforms.clone_from(&other.platforms);
     }
@@ -144,8 +144,7 @@ fn with_image_of(old: &Service, new: &Service) -> ServiceSpec {
     for label in [IMAGE, program::BASE_LABEL] {
         spec.labels.remove(label);
         spec.labels.extend(
-            new.spec
-                .labels
+            new.labels
                 .get(label)
                 .map(|value| (label.to_owned(), value.clone())),
         );
@@ -180,7 +179,7 @@ pub(crate) fn redo(
         let spec = if new.spec.name == *name {
             new.spec.clone()
         } else {
-            with_image_of(current, new)
+            with_image_of(&current.spec, &new.spec)
         };
         plan.steps
             .push(Step::Submit(Box::new(Submission::new(Some(current), spec))));
@@ -216,7 +215,7 @@ fn restore_all(
     let kept_spec = |old: &Service| {
         kept.iter()
             .find(|pair| pair.0.id == old.id)
-            .map(|(old, new)| with_image_of(old, new))
+            .map(|(old, new)| with_image_of(&old.spec, &new.spec))
     };
 
     let (mut created, mut updated) = (Vec::new(), Vec::new());

@@ -61,6 +61,12 @@ pub trait Caller {
         pending().boxed_local()
     }
 
+    /// Returns whether a [cancellation](Self::cancellation) is a person's wish to take a change
+    /// back. A closed terminal is not.
+    fn wants_undo(&self, _cancellation: &Error) -> bool {
+        false
+    }
+
     /// Starts to listen for a request to stop watching work that continues in the cluster.
     fn interruption(&self) -> Cancellation {
         pending().boxed_local()

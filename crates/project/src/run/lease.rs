@@ -8,17 +8,19 @@ use futures_util::{
 };
 use shoal_api_types::wire::{DeploymentOutcome, ErrorCode, LeaseRelease, LeaseSpec};
 use shoal_types::{object::project::Action, unattended::Outcome};
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 use super::{
     context::Context,
     queue::{LeaseObserver, POLL},
     retry::retry,
+    stop::Stop,
     wait::Wait,
 };
 use crate::error::{Error, Result};
 
-const RENEWAL: Duration = Duration::from_secs(3);
+/// Each renewal also asks whether the deployment was cancelled.
+const RENEWAL: Duration = Duration::from_secs(1);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long an operation waits for a restart, a scaling, a stop or a start. Scripts run several of
 /// those side by side.
@@ -53,26 +55,44 @@ impl Lease {
         self.id.borrow().is_some()
     }
 
-    /// Renews the lease, and returns only if it was lost.
-    pub(super) async fn hold(&self) -> Error {
+    /// Renews the lease, and returns only if it was lost. It passes a cancellation from the leader
+    /// to `stop`, and tells the leader of any request in `stop`.
+    pub(super) async fn hold(&self, stop: &Stop) -> Error {
+        let mut is_confirmed = false;
         loop {
-            sleep(RENEWAL).await;
-            // After any other error, the next renewal shows whether the lease has survived.
-            if let Ok(Err(error)) = timeout(REQUEST_TIMEOUT, self.renew()).await
-                && (error.is_not_found() || error.code() == Some(ErrorCode::LeaseLost))
-                && self.is_held()
-            {
-                let message = "the deployment has lost its lease: another deployment took over, or the stack was removed";
-                return Error::message(message).with_outcome(Outcome::Transient);
+            let requested = async {
+                stop.requested().await;
+                if is_confirmed {
+                    pending::<()>().await;
+                }
+            };
+            let _ = timeout(RENEWAL, requested).await;
+
+            is_confirmed = stop.reason().is_some();
+            match self.renew(stop.reason()).await {
+                Ok(reason) if !reason.is_empty() => stop.request(reason),
+                Err(error)
+                    if (error.is_not_found() || error.code() == Some(ErrorCode::LeaseLost))
+                        && self.is_held() =>
+                {
+                    let message = "the deployment has lost its lease: it was cancelled, another one took over, or the stack was removed";
+                    return Error::message(message).with_outcome(Outcome::Transient);
+                }
+                // After any other error, the next renewal shows whether the lease has survived.
+                _ => {}
             }
         }
     }
 
-    async fn renew(&self) -> Result {
-        let id = self.id.borrow().clone();
-        match id {
-            None => Ok(()),
-            Some(id) => Ok(self.unfenced.renew_lease(&id).await?),
+    /// Returns why the leader wants the deployment undone, or an empty text.
+    pub(super) async fn renew(&self, undoing: Option<&str>) -> Result<String> {
+        let Some(id) = self.id.borrow().clone() else {
+            return Ok(String::new());
+        };
+        let request = self.unfenced.renew_lease(&id, undoing.unwrap_or_default());
+        match timeout(REQUEST_TIMEOUT, request).await {
+            Ok(renewed) => Ok(renewed?.cancellation),
+            Err(_) => Ok(String::new()),
         }
     }
 
@@ -133,7 +153,8 @@ pub async fn with_leases(
 }
 
 async fn while_held<T>(leases: &[Lease], work: LocalBoxFuture<'_, Result<T>>) -> Result<T> {
-    let holds = leases.iter().map(|lease| lease.hold().boxed_local());
+    let stop = Stop::default();
+    let holds = leases.iter().map(|lease| lease.hold(&stop).boxed_local());
     tokio::select! {
         result = work => result,
         (error, ..) = select_all(holds.chain([pending().boxed_local()])) => Err(error),

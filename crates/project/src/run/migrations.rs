@@ -12,7 +12,7 @@ use shoal_api_types::{
 };
 use tokio::time::timeout;
 
-use super::{context::Context, execute::Effects, rollout::Rollout};
+use super::{context::Context, execute::Effects, rollout::Rollout, stop::Stop};
 use crate::{
     error::Result,
     model::{
@@ -42,11 +42,21 @@ pub(crate) struct Recorder<'a> {
     /// Set once the plan's restore point has been requested without an error.
     pub has_point: &'a Cell<bool>,
     pub quiet: bool,
+    pub(super) stop: &'a Stop,
+    /// A step that takes longer requests the stop.
+    pub step_timeout: Option<Duration>,
 }
 
 impl Effects for Recorder<'_> {
     async fn perform(&mut self, step: &Step) -> Result<bool> {
-        let result = Box::pin(self.rollout.perform(step)).await;
+        let place = step
+            .service()
+            .map(|name| format!(" while it waited for {name}"));
+        let place = place.unwrap_or_else(|| " in one step".to_owned());
+        let result = tokio::select! {
+            result = Box::pin(self.rollout.perform(step)) => result,
+            never = self.stop.after(self.step_timeout, &place) => never,
+        };
         if matches!(step, Step::Point { .. }) {
             self.has_point.set(result.is_ok());
         }
@@ -75,7 +85,23 @@ impl Recorder<'_> {
         result
     }
 
-    /// Prints the output only after a success, because an error already includes it.
+    /// Adds the output of the migrations of a `plan` whose execution was dropped.
+    pub(crate) async fn collect_rest(&self, plan: &Plan) -> Result {
+        let mut names = Vec::new();
+        for step in plan.steps.iter().filter(|step| may_migrate(step)) {
+            match step {
+                Step::PreStart(own) => names.extend(
+                    (0..own.pre_start.len()).map(|n| pre_start::job_name(&own.spec.name, n)),
+                ),
+                other => names.extend(other.service().map(str::to_owned)),
+            }
+        }
+
+        names.retain(|name| self.outputs.borrow().iter().all(|own| own.service != *name));
+        self.collect(names, self.earlier, false).await
+    }
+
+    /// Prints the output that was not streamed. After a failure, the error includes it instead.
     async fn collect(
         &self,
         services: Vec<String>,
@@ -94,7 +120,8 @@ impl Recorder<'_> {
                 Ok(Err(error)) => format!("(failed to read the output: {error})"),
                 Err(_) => "(failed to read the output: the node did not answer)".to_owned(),
             };
-            if has_succeeded && !self.quiet && !output.is_empty() {
+            let is_shown = self.quiet || self.rollout.has_shown_output(&service);
+            if has_succeeded && !is_shown && !output.is_empty() {
                 show(self.cx, &service, &output)?;
             }
             self.outputs

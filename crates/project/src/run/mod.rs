@@ -1,5 +1,6 @@
 //! Reads facts and performs steps through the API. This code holds no policy.
 
+pub(crate) mod abort;
 pub mod anonymous;
 pub(crate) mod build_recipe;
 pub(crate) mod builds;
@@ -37,9 +38,11 @@ pub(crate) mod rehearsal;
 pub mod restore_hazards;
 pub mod retry;
 pub mod rollout;
+mod stop;
 pub mod stopped;
 pub mod submit;
 pub mod survey;
+pub(crate) mod tails;
 pub(crate) mod transaction;
 pub(crate) mod uploads;
 pub mod urls;

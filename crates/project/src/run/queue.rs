@@ -115,7 +115,7 @@ impl LeaseObserver {
                 "{holder} is running a {noun} of {stack} now; try again when that has ended"
             ))),
             Holder::Alive => Err(Error::Overtaken(format!(
-                "{holder} is deploying {stack} now; try again when that deployment has ended"
+                "{holder} is deploying {stack} now; watch it with shoal deploy --attach, stop it with --cancel, or try again when it has ended"
             ))),
         }
     }

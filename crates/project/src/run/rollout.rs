@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use futures_util::future::OptionFuture;
 use shoal_api_types::{
     client::DataKind,
     wire::{
@@ -21,6 +22,7 @@ use super::{
     execute::Effects,
     ready,
     retry::retry,
+    stop::Stop,
     stopped::{DownNodes, until_ended},
     submit::Submitter,
     volumes,
@@ -32,6 +34,7 @@ use crate::{
     model::{
         changes,
         event::Channel,
+        journal::Mask,
         pre_start,
         stack::Stack,
         step::{Content, Operation, Step, Submission, Until},
@@ -52,6 +55,8 @@ pub struct Rollout<'a> {
     saved: Vec<String>,
     /// See [`Self::with_stored`].
     stored: &'a [Secret],
+    /// Set if the rollout may be dropped for an undo.
+    stop: Option<&'a Stop>,
     /// Set by [`Step::Variables`]: the stack's variables, and the networks that specs refer to.
     variables: Option<(Vec<Variable>, Vec<NetworkInspect>)>,
 }
@@ -67,6 +72,8 @@ impl Effects for Rollout<'_> {
         if self.watch.is_none() {
             return Box::pin(self.attempt(step, false)).await;
         }
+        let stop = self.stop.filter(|_| !step.takes_time());
+        let _writing = OptionFuture::from(stop.map(Stop::writing)).await;
         retry(self.cx, async |is_repeated| {
             self.attempt(step, is_repeated).await
         })
@@ -85,6 +92,7 @@ impl<'a> Rollout<'a> {
             watch: None,
             saved: Vec::new(),
             stored: &[],
+            stop: None,
             variables: None,
         }
     }
@@ -109,6 +117,25 @@ impl<'a> Rollout<'a> {
             watch.trust(tasks);
         }
         self
+    }
+
+    pub(super) fn with_stop(self, stop: &'a Stop) -> Self {
+        let stop = Some(stop);
+        Self { stop, ..self }
+    }
+
+    /// Shows the output of migrations while they run.
+    pub(super) fn with_output(mut self, mask: Mask) -> Self {
+        if let Some(watch) = self.watch.as_mut().filter(|_| !self.quiet) {
+            watch.show_output(mask);
+        }
+        self
+    }
+
+    pub(super) fn has_shown_output(&self, service: &str) -> bool {
+        self.watch
+            .iter()
+            .any(|watch| watch.has_shown_output(service))
     }
 
     /// With `is_repeated`, an earlier attempt may have taken effect.
@@ -509,7 +536,10 @@ impl<'a> Rollout<'a> {
                 let note = self.submitter.pin(None, &mut job).await?;
                 self.cx.notes(note);
             }
+            let writing = OptionFuture::from(self.stop.map(Stop::writing)).await;
             self.submitter.submit(old.as_ref(), &job).await?;
+            drop(writing);
+
             if let Some(watch) = &mut self.watch {
                 watch.add(&job.name, Operation::Completion);
                 watch.wait(&job.name, Until::Completed).await?;
@@ -535,15 +565,25 @@ impl<'a> Rollout<'a> {
     }
 
     /// Waits for a job, and returns the reason if it failed. An error means that the job's result is unknown.
-    async fn job_failure(&self, name: &str) -> Result<Option<String>> {
-        match self.wait(name, Operation::Completion).await {
+    async fn job_failure(&mut self, name: &str) -> Result<Option<String>> {
+        let result = if let Some(watch) = &mut self.watch {
+            watch.add(name, Operation::Completion);
+            let result = watch.wait(name, Until::Completed).await;
+            watch.forget(name);
+            result
+        } else {
+            self.wait(name, Operation::Completion).await
+        };
+
+        match result {
             Ok(()) => Ok(None),
-            Err(Error::Message(why)) => Ok(Some(why)),
+            Err(Error::Service(failure)) if failure.service == name => Ok(Some(failure.cause)),
+            Err(Error::Message(why)) if self.watch.is_none() => Ok(Some(why)),
             Err(error) => Err(error),
         }
     }
 
     async fn wait(&self, name: &str, operation: Operation) -> Result {
-        converge::wait(self.cx, name, self.quiet || self.watch.is_some(), operation).await
+        converge::wait(self.cx, name, self.quiet, operation).await
     }
 }

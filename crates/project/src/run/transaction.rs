@@ -1,7 +1,7 @@
 //! Executes a plan under the stack's lease. A success is recorded, and a failure is undone.
 //!
-//! After a signal or a lost connection nothing is undone. The cluster finishes the updates that it
-//! has received, and lists the deployment as a problem until another one succeeds.
+//! A cancellation stops the migrations, and then counts as a failure. After a lost connection, or a
+//! signal that only ends the client, the leader decides whether the deployment is undone.
 
 use std::{
     cell::{Cell, RefCell},
@@ -11,22 +11,25 @@ use std::{
 use futures_util::future::{LocalBoxFuture, OptionFuture};
 use shoal_api_types::{
     client::DataKind,
+    convert::nanos,
     wire::{
         ChecksRequest, DeploymentOutcome, ErrorCode, LeaseRelease, LeaseSpec, LostFact,
         MigrationOutput, Secret, Service, Task,
     },
 };
-use shoal_types::unattended::Outcome;
+use shoal_types::{selection::Timeouts, unattended::Outcome};
 
 use super::{
+    abort,
     checks::Checker,
-    context::Context,
+    context::{Cancellation, Context},
     error_rate::{self, regression},
     kills,
     lease::Lease,
     migrations::Recorder,
     retry::retry,
     rollout::Rollout,
+    stop::Stop,
     submit::Submitter,
     survey::snapshot,
 };
@@ -72,6 +75,7 @@ pub(crate) struct Transaction<'a> {
     /// Set if the undo has returned to an unfinished deployment that does not work either.
     pub needs_rollback: Cell<bool>,
     pub quiet: bool,
+    pub timeouts: Timeouts,
 }
 
 /// An error, and the state in which it has left the stack.
@@ -95,6 +99,8 @@ struct Report {
     has_point: Cell<bool>,
     /// The tasks before a rollout that changes a service.
     tasks: RefCell<Vec<Task>>,
+    /// An undo has a report of its own, so nothing stops it.
+    stop: Stop,
 }
 
 impl Transaction<'_> {
@@ -110,6 +116,11 @@ impl Transaction<'_> {
                 .restored
                 .map(|record| record.id.clone())
                 .unwrap_or_default(),
+            timeout: [self.timeouts.deployment, self.timeouts.step]
+                .into_iter()
+                .flatten()
+                .min()
+                .map_or(0, nanos),
             ..LeaseSpec::default()
         };
 
@@ -134,13 +145,15 @@ impl Transaction<'_> {
         // Each request is atomic, so the plan may be dropped at any await.
         let result = tokio::select! {
             result = Box::pin(self.apply(&lease.cx, &checker, &report)) => result,
-            error = lease.hold() => Err(error.into()),
-            error = &mut cancellation => {
-                cx.note(format!("\nInterrupted. {}", self.next_steps()));
-                Err(error.into())
-            }
+            error = lease.hold(&report.stop) => Err(error.into()),
+            error = self.signals(&mut cancellation, &report.stop) => Err(error.into()),
+            never = report.stop.after(self.timeouts.deployment, "") => never,
         };
         if let Err(Failure(error, outcome)) = result {
+            // The leader finishes an undo that this client leaves.
+            if outcome == DeploymentOutcome::Unfinished && report.stop.reason().is_some() {
+                let _ = lease.renew(report.stop.reason()).await;
+            }
             let cause = report.cause.take().unwrap_or_else(|| error.to_string());
             let body = LeaseRelease {
                 outcome,
@@ -181,6 +194,29 @@ impl Transaction<'_> {
             result = Box::pin(finish) => result,
             error = &mut cancellation => Err(error),
         }
+    }
+
+    /// Turns the first Ctrl-C into a request to stop. Returns when the client must exit.
+    async fn signals(&self, cancellation: &mut Cancellation, stop: &Stop) -> Error {
+        let cx = self.submitter.cx;
+        let mut error = cancellation.as_mut().await;
+        *cancellation = cx.caller.cancellation();
+        if cx.caller.wants_undo(&error) {
+            cx.note(
+                "\nCancelling the deployment. Press Ctrl-C again to leave the undo to the cluster.",
+            );
+            stop.request(format!("was cancelled by {}", cx.caller.user()));
+            error = cancellation.as_mut().await;
+        }
+
+        cx.note(match stop.reason() {
+            Some(_) => format!(
+                "\nDetached. The cluster finishes the undo. To watch it, run: shoal deploy -p {} --attach",
+                self.stack.0
+            ),
+            None => format!("\nInterrupted. {}", self.next_steps()),
+        });
+        error
     }
 
     pub(super) fn checker<'c>(&self, cx: &'c Context, stack: &'c str) -> Checker<'c> {
@@ -231,12 +267,21 @@ impl Transaction<'_> {
         // Request the pages even if the plan is empty, because CI takes exit status 0 as proof
         // that the site works.
         let checks_pages = self.is_new() || cx.caller.job().is_none();
-        let (before, stored, earlier, responses) = tokio::try_join!(
-            snapshot(cx, self.stack),
-            self.stored(cx),
-            Box::pin(checker.begin(checks_pages)),
-            Box::pin(regression::Before::read(cx, self.stack, self.compared()))
-        )?;
+        let (stop, cancelled) = (&report.stop, |reason| {
+            Error::Message(format!("The deployment {reason}."))
+        });
+        let begin = async {
+            tokio::try_join!(
+                snapshot(cx, self.stack),
+                self.stored(cx),
+                Box::pin(checker.begin(checks_pages)),
+                Box::pin(regression::Before::read(cx, self.stack, self.compared()))
+            )
+        };
+        let (before, stored, earlier, responses) = tokio::select! {
+            read = begin => read?,
+            reason = stop.requested() => return Err(cancelled(reason).wrap("", " It has changed nothing.").into()),
+        };
         check_unchanged(self.planned, &before.services)?;
         if self.is_new() {
             report.tasks.replace(before.tasks.clone());
@@ -273,20 +318,46 @@ impl Transaction<'_> {
             }
             Box::pin(self.watch(cx, report)).await
         };
-        let Err(error) = rollout.await else {
-            return Ok(());
+        let result = tokio::select! {
+            biased;
+            reason = stop.due() => Err(cancelled(reason)),
+            result = Box::pin(rollout) => result,
         };
-        if error.is_silent() || error.code() == Some(ErrorCode::LeaseLost) {
-            return Err(error.into());
+        match result {
+            Ok(()) => Ok(()),
+            Err(error) if error.is_silent() || error.code() == Some(ErrorCode::LeaseLost) => {
+                Err(error.into())
+            }
+            Err(error) if is_transient(&error) => {
+                let next = format!("\nThe deployment has not finished. {}", self.next_steps());
+                Err(error.wrap("", next).into())
+            }
+            Err(error) => Box::pin(self.fail(cx, checker, report, &before, error)).await,
         }
-        if is_transient(&error) {
-            let next = format!("\nThe deployment has not finished. {}", self.next_steps());
-            return Err(error.wrap("", next).into());
-        }
+    }
 
+    /// Undoes a deployment that has failed with `error`, or was cancelled.
+    async fn fail(
+        &self,
+        cx: &Context,
+        checker: &Checker<'_>,
+        report: &Report,
+        before: &Snapshot,
+        error: Error,
+    ) -> Result<(), Failure> {
         report.cause.replace(Some(error.to_string()));
         // Report it now, because the undo may take minutes.
         cx.note(format!("\n{error}\n"));
+        let stopped = report.stop.reason();
+        if stopped.is_some() {
+            Box::pin(abort::run(cx, self.stack)).await?;
+            Box::pin(
+                self.recorder(cx, self.plan, before, &[], report)
+                    .collect_rest(self.plan),
+            )
+            .await?;
+        }
+
         // Without a point of its own, that command would return to an older one.
         let way_back = if report.has_point.get() {
             "\nIf it has changed the data, run shoal deploy --rollback --with-data."
@@ -294,13 +365,16 @@ impl Transaction<'_> {
             ""
         };
         let lost = report.lost.take();
-        let (outcome, mut result) = self.undo(cx, &before, &lost).await.map_err(|error| {
+        let (outcome, mut result) = self.undo(cx, before, &lost).await.map_err(|error| {
             let next = format!(
                 "\nCheck the services with: shoal stack ps {}{way_back}",
                 self.stack.0
             );
             error.wrap("failed to roll back: ", next)
         })?;
+        if stopped.is_some() {
+            abort::sweep(cx, self.stack).await;
+        }
         if outcome == DeploymentOutcome::Undone {
             // The old version may fail on what a migration has left.
             let left = Box::pin(checker.settle())
@@ -328,9 +402,12 @@ impl Transaction<'_> {
             );
         }
 
-        let message = format!(
-            "The deployment failed. {result}{way_back}\nFix the error above, and run the same command again."
-        );
+        let message = match stopped {
+            Some(reason) => format!("The deployment {reason}. {result}{way_back}"),
+            None => format!(
+                "The deployment failed. {result}{way_back}\nFix the error above, and run the same command again."
+            ),
+        };
         let failure = match error {
             Error::Service(cause) if cause.is_failed_pull() && cx.caller.job().is_some() => {
                 Error::Service(cause).with_outcome(Outcome::Transient)
@@ -392,18 +469,40 @@ impl Transaction<'_> {
         let unchanged: Vec<&Service> = unchanged.collect();
         retry(cx, async |_| submitter.renew_credentials(&unchanged).await).await?;
 
-        let recorder = Recorder {
+        Box::pin(
+            self.recorder(cx, plan, before, stored, report)
+                .execute(plan),
+        )
+        .await
+    }
+
+    fn recorder<'r>(
+        &'r self,
+        cx: &'r Context,
+        plan: &Plan,
+        before: &'r Snapshot,
+        stored: &'r [Secret],
+        report: &'r Report,
+    ) -> Recorder<'r> {
+        let submitter = Submitter {
+            cx,
+            ..self.submitter
+        };
+        Recorder {
             rollout: Rollout::watched(submitter, self.stack, self.quiet)
                 .with_stored(stored)
-                .with_tasks(&before.tasks),
+                .with_tasks(&before.tasks)
+                .with_stop(&report.stop)
+                .with_output(Mask::of(plan, self.planned)),
             cx,
             earlier: &before.tasks,
             mask: Mask::of(self.plan, self.planned),
             outputs: &report.migrations,
             has_point: &report.has_point,
             quiet: self.quiet,
-        };
-        Box::pin(recorder.execute(plan)).await
+            stop: &report.stop,
+            step_timeout: self.timeouts.step,
+        }
     }
 
     /// Fails if the new version exceeds the error rate of `x-auto-rollback`.
@@ -553,6 +652,8 @@ impl Transaction<'_> {
             .last()
             .map(|last| format!(", or {} to go back", rollback(last)));
         let back = back.unwrap_or_default();
-        format!("Updates that have started continue. Run {again} to finish{back}.")
+        format!(
+            "Updates that have started continue, and the cluster undoes them if they break the project. Run {again} to finish{back}."
+        )
     }
 }

@@ -13,12 +13,14 @@ use super::{
     context::Context,
     converge::{active_nodes, image_copies, second_copy},
     retry::concurrently,
+    tails::Tails,
     wait::Wait,
 };
 use crate::{
     error::{Error, Result, ServiceFailure},
     model::{
         event::{Channel, ProgressLines},
+        journal::Mask,
         spec,
         step::{Operation, Until},
     },
@@ -47,6 +49,10 @@ pub struct Watch<'a> {
     pending: Vec<Pending>,
     /// The IDs of the tasks that were running before the first step.
     trusted: BTreeSet<String>,
+    /// The IDs of those that had ended by then.
+    ended: BTreeSet<String>,
+    /// Set if the output of migrations is shown.
+    output: Option<(Tails, Mask)>,
 }
 
 struct Pending {
@@ -76,7 +82,22 @@ impl<'a> Watch<'a> {
             board: cx.board(Channel::Lines, quiet),
             pending: Vec::new(),
             trusted: BTreeSet::new(),
+            ended: BTreeSet::new(),
+            output: None,
         }
+    }
+
+    pub(crate) fn show_output(&mut self, mask: Mask) {
+        self.output = Some((Tails::default(), mask));
+    }
+
+    pub(crate) fn has_shown_output(&self, service: &str) -> bool {
+        (self.output.iter()).any(|(tails, _)| tails.has_all_of(service))
+    }
+
+    /// Stops watching a service, whose failure its caller handles.
+    pub(crate) fn forget(&mut self, name: &str) {
+        self.pending.retain(|other| other.name != name);
     }
 
     pub(crate) fn trust(&mut self, tasks: &[Task]) {
@@ -84,6 +105,8 @@ impl<'a> Watch<'a> {
             .iter()
             .filter(|task| task.status.state == TaskState::Running);
         self.trusted = running.map(|task| task.id.clone()).collect();
+        let ended = tasks.iter().filter(|task| task.status.state.is_terminal());
+        self.ended = ended.map(|task| task.id.clone()).collect();
     }
 
     /// Adds a service that was just created, updated or rolled back.
@@ -102,7 +125,7 @@ impl<'a> Watch<'a> {
     }
 
     fn push(&mut self, name: &str, operation: Operation, is_settled: bool) {
-        self.pending.retain(|other| other.name != name);
+        self.forget(name);
         self.pending.push(Pending {
             name: name.to_owned(),
             operation,
@@ -152,7 +175,7 @@ impl<'a> Watch<'a> {
             OptionFuture::from(copies).await?.ok()
         });
         let (services, active, all_tasks, copies) = tokio::join!(
-            cx.services(&self.filters, false),
+            cx.services(&self.filters, true),
             active_nodes(cx),
             cx.tasks(&of_pending),
             concurrently(copies),
@@ -205,6 +228,19 @@ impl<'a> Watch<'a> {
             {
                 service.update_status = None;
             }
+            if let Some((tails, mask)) = self
+                .output
+                .as_mut()
+                .filter(|_| pending.is_migration(service))
+            {
+                for task in tasks.iter().filter(|task| !self.ended.contains(&task.id)) {
+                    if let Some(text) = tails.next(cx, &name, task).await {
+                        self.board.clear();
+                        cx.line(mask.text(&text))?;
+                    }
+                }
+            }
+
             let progress = view(service, &tasks, &active, false)?;
             match pending.observe(service, &progress, &tasks, &self.trusted) {
                 Outcome::InProgress(text) => lines.push((name, text)),
@@ -228,7 +264,7 @@ impl<'a> Watch<'a> {
             second_copy(cx, &name, copies, &mut *self.board).await?;
             self.board.clear();
             self.board.message(&format!("{name}: {text}"))?;
-            self.pending.retain(|other| other.name != name);
+            self.forget(&name);
         }
         for (name, text) in lines {
             self.board.show(&name, &text, None)?;
@@ -254,6 +290,12 @@ impl Pending {
             Until::Healthy => self.rollout.has_converged(),
             Until::Ready | Until::Completed => false,
         }
+    }
+
+    /// A service that may also be a worker does not count, because its output would never end.
+    fn is_migration(&self, service: &Service) -> bool {
+        self.operation == Operation::Completion
+            || (!self.is_settled && spec::runs_once(&service.spec))
     }
 
     fn was_rolled_back(&self, service: &Service) -> bool {
@@ -324,6 +366,7 @@ impl Pending {
             Status::InProgress | Status::TaskFailed => {
                 let activity = activity(progress, tasks).map(printable::one_line);
                 let activity = activity.map(|text| format!(", {text}"));
+                let count = with_earlier(service, progress, tasks).unwrap_or(count);
                 Outcome::InProgress(count + &activity.unwrap_or_default())
             }
             Status::Failed(_) if !progress.given_up.is_empty() => task_failed("a task failed"),
@@ -331,6 +374,20 @@ impl Pending {
             Status::Aborted(why) => task_failed(&why),
         }
     }
+}
+
+/// Describes an update that has tasks of both versions. "0/2 ready" would read as an outage.
+/// `tasks` are those of the new version.
+fn with_earlier(service: &Service, progress: &Progress, tasks: &[Task]) -> Option<String> {
+    let new = tasks
+        .iter()
+        .filter(|task| task.status.state == TaskState::Running);
+    let running = service.service_status.as_ref()?.running_tasks;
+    let earlier = running.saturating_sub(new.count() as u64);
+    (earlier > 0 && !progress.is_job).then(|| {
+        let (updated, desired) = (progress.converged(), progress.desired);
+        format!("{updated}/{desired} updated, {earlier} of the previous version running")
+    })
 }
 
 /// A task is `starting` from the start of its container until it is healthy. Ended tasks do not

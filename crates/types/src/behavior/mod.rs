@@ -39,6 +39,22 @@ pub struct Probe {
     pub endpoints: BTreeMap<String, Endpoint>,
     /// The remembered [`MountUse::files`], by source.
     pub files: BTreeMap<String, BTreeSet<String>>,
+    /// If this is set, the node acts instead of observing. An older node ignores it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub abort: Option<Abort>,
+}
+
+/// What a node does to one task when a deployment is cancelled.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Abort {
+    /// Interrupts all of its processes, and kills them unless they end.
+    Stop,
+    /// If the task is a PostgreSQL server, ends the sessions of these clients.
+    EndSessions {
+        clients: BTreeSet<std::net::IpAddr>,
+        /// Also ends the sessions whose client has closed its connection.
+        ends_orphans: bool,
+    },
 }
 
 /// What one task does.

@@ -8,7 +8,7 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
-use super::{Lease, Sensitive, project::Action};
+use super::{Grant, Lease, Sensitive, project::Action};
 pub use crate::labels::CONFINED_LABEL;
 pub use crate::labels::DEPLOYMENT_LABEL;
 pub use crate::labels::HOLDER_LABEL;
@@ -87,6 +87,35 @@ impl LeaseState {
     pub fn mark_of(&self, service: &str) -> Option<&Confined> {
         self.restored.as_ref().or_else(|| self.marks.get(service))
     }
+}
+
+/// What the leader needs to end a deployment without its client. A lease stores it as JSON.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Settlement {
+    /// The client's access. The undo gets no more than that.
+    pub grant: Grant,
+    /// The start of this deployment, or of the first unfinished one that it continues.
+    pub since: Timestamp,
+    /// The cluster's epoch. A lease from a backup says nothing about today's services.
+    pub epoch: Option<u16>,
+    /// For a rollback, the number of the deployment that it restores.
+    pub restored: Option<u64>,
+    /// How long the work that the client has started may continue without it.
+    pub timeout: Option<Duration>,
+    pub cancellation: Option<Cancellation>,
+    /// How often the leader has begun to undo the deployment.
+    pub runs: u32,
+    /// The leader has decided, and does not examine the deployment again.
+    pub is_settled: bool,
+}
+
+/// The decision to undo a deployment.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Cancellation {
+    /// Completes the sentence "The deployment", as in "was cancelled by ada".
+    pub reason: String,
+    /// The holder of the lease has confirmed that it undoes the deployment.
+    pub is_heard: bool,
 }
 
 impl Lease {

@@ -53,6 +53,7 @@ pub(super) async fn add_alert(cx: &Context, run: &Run) -> Result {
         url: Sensitive(url),
         format,
         stack,
+        deployments: run.form.is_set("deployments"),
         ..AlertSpec::default()
     })
     .await?;

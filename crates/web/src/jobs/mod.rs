@@ -77,6 +77,7 @@ fn perform<'a>(cx: &'a Context, run: &'a Run) -> LocalBoxFuture<'a, Result> {
         Job::Commit => updates::newest_commit(cx, run).boxed_local(),
         Job::Images => updates::newest_images(cx, run).boxed_local(),
         Job::Decide => updates::decide(cx, run).boxed_local(),
+        Job::Cancel => project::cancel(cx, run).boxed_local(),
         Job::SetVariable | Job::UnsetVariable => project::variable(cx, run).boxed_local(),
         Job::Scale | Job::Stop | Job::Start => project::adjust(cx, run).boxed_local(),
         Job::Remove => project::remove(cx, run).boxed_local(),

@@ -44,6 +44,26 @@ pub(super) async fn require(cx: &Context, name: &str) -> Result<StackRow> {
         .ok_or_else(|| Error::message(format!("The project {name} does not exist.")))
 }
 
+pub(super) async fn cancel(cx: &Context, run: &Run) -> Result {
+    let name = run.target();
+    let history = cx.deployment_history(name).await?;
+    let entry = ops::control::subject(&history, name);
+    let Some(entry) = entry.filter(|_| history.active.is_some() || history.is_partial) else {
+        return cx.line(format!("No deployment is changing {name}."));
+    };
+
+    // The number is part of the plan, so a form that was left open cancels no later deployment.
+    let lines = vec![
+        format!("Stop deployment {} by {}, and its migrations.", entry.id, entry.deployer()),
+        "Return the services to their previous versions. Migrations that have finished are not undone.".to_owned(),
+    ];
+    run.confirm_lines(
+        lines,
+        format!("shoal deploy -p {} --cancel", quote_if_needed(name)),
+    )?;
+    Box::pin(ops::control::cancel(cx, name, false)).await
+}
+
 pub(super) async fn variable(cx: &Context, run: &Run) -> Result {
     let (form, survey) = (
         &run.form,

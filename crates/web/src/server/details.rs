@@ -8,8 +8,12 @@ use shoal_api_types::{
     wire::{DeploymentHistory, ProjectRestoreRequest, Service},
 };
 use shoal_project::model::{pre_start, stack::Stack, variables::Layout};
+use shoal_project::ops::control;
 use shoal_types::{object::AccessRole, spec::STACK_LABEL, variable::PLACEHOLDER};
-use tokio::{sync::watch, time::sleep};
+use tokio::{
+    sync::watch,
+    time::{sleep, timeout},
+};
 
 use super::load::{ApiError, call};
 use crate::{
@@ -20,6 +24,8 @@ use crate::{
 };
 
 const INTERVAL: Duration = Duration::from_secs(3);
+/// The output of a migration should appear as it is written.
+const DEPLOYING_INTERVAL: Duration = Duration::from_millis(500);
 
 pub(super) async fn load(api: &Client, frame: &Frame) -> Details {
     let location = &frame.location;
@@ -73,7 +79,14 @@ pub(super) async fn load(api: &Client, frame: &Frame) -> Details {
 
 pub(super) async fn follow(api: &Client, frame: &Frame, data: &watch::Sender<Data>) -> Infallible {
     loop {
-        sleep(INTERVAL).await;
+        let history = data.borrow().details.deployments.clone();
+        let is_deploying = history.iter().flatten().any(|own| own.active.is_some());
+        sleep(if is_deploying {
+            DEPLOYING_INTERVAL
+        } else {
+            INTERVAL
+        })
+        .await;
         let details = load(api, frame).await;
         if data.borrow().details != details {
             data.send_modify(|data| data.details = details);
@@ -133,7 +146,17 @@ async fn deployments(
     ) {
         return None;
     }
-    let history = call(api.deployment_history(&location.name)).await;
+    let mut history = call(api.deployment_history(&location.name)).await;
+    if let Ok(DeploymentHistory {
+        entries,
+        active: Some(active),
+        ..
+    }) = &mut history
+        && let Some(entry) = entries.first_mut()
+    {
+        let output = timeout(INTERVAL, control::output(api, &location.name, active)).await;
+        entry.migrations = output.ok().and_then(Result::ok).unwrap_or_default();
+    }
     Some(history.map_err(|error| error.to_string()))
 }
 

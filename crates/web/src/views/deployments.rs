@@ -4,12 +4,14 @@ use maud::{Markup, html};
 use shoal_api_types::wire::{
     Condition, DeploymentEntry, DeploymentHistory, DeploymentResult, FollowPhase, StackRow,
 };
+use shoal_project::ops::control;
 use shoal_types::object::AccessRole;
 
-use super::{context::Context, format, icons::Icon, stacks, updates, widgets};
+use super::{context::Context, format, forms, icons::Icon, stacks, updates, widgets};
 use crate::{
     action::{RESTORE, shell_word},
     deployer::RollbackPlan,
+    job::Job,
     location::{Location, View},
 };
 
@@ -61,12 +63,19 @@ fn list(context: &Context, history: &DeploymentHistory, count: usize) -> Markup 
                 div { "Changed or removed since the live deployment: " (history.modified.join(", ")) }
             }
         }
+        @if let Some(phase) = history.active.as_ref().map(control::phase).filter(|text| !text.is_empty()) {
+            div.banner.warn.ruled { (Icon::WARNING) div { bdi { (phase) } } }
+        }
         ul {
-            @for (_, entry) in shown {
+            @for (index, entry) in shown {
+                @let is_open = index == 0 && (history.active.is_some() || history.is_partial);
                 li.deployment id={ "deployment-" (entry.id) } {
-                    details {
+                    details open[is_open] {
                         summary { (headline(context, entry)) }
                         div.body { (body(entry)) }
+                    }
+                    @if is_open && history.active.iter().all(|own| own.cancellation.is_empty()) {
+                        (forms::link(context, Job::Cancel, &context.location.name, "Cancel", "button quiet"))
                     }
                     @if entry.is_restorable && (!entry.is_live || !history.modified.is_empty()) && context.has_role(AccessRole::Deploy) {
                         @let target = Location { number: entry.id.parse().ok(), ..View::Rollback.of(&context.location.name) };

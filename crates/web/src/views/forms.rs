@@ -104,6 +104,7 @@ fn inputs(context: &Context, job: Job) -> Markup {
             (secret("url", "Webhook URL", true, "It is never shown again."))
             (select("format", "Format", &["json", "slack", "discord", "teams", "text", "alertmanager"], "json"))
             (text("project", "Project", "", false, "Without one, the alert gets the problems of the whole cluster."))
+            (check("deployments", "Also announce each deployment"))
         },
         Job::AddMember => {
             let known = context
@@ -131,6 +132,7 @@ fn inputs(context: &Context, job: Job) -> Markup {
         }
         Job::Commit
         | Job::Images
+        | Job::Cancel
         | Job::Stop
         | Job::Start
         | Job::Backup

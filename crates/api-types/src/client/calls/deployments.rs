@@ -27,8 +27,21 @@ impl Client {
         call.json(spec).decode()
     }
 
-    pub fn renew_lease(&self, id: &str) -> Call<()> {
-        self.post(&["swarm", "leases", id, "renew"])
+    /// `undoing` is the reason why the holder undoes its deployment, or empty.
+    pub fn renew_lease(&self, id: &str, undoing: &str) -> Call<wire::LeaseRenewed> {
+        let call = self.post(&["swarm", "leases", id, "renew"]);
+        call.query("undoing", undoing).decode()
+    }
+
+    /// Requests that the running or unfinished deployment of `stack` is undone. It does not wait.
+    pub fn cancel_deployment(&self, stack: &str, request: &wire::CancelRequest) -> Call<()> {
+        self.post(&["swarm", "stacks", stack, "cancel"])
+            .json(request)
+    }
+
+    pub fn abort_tasks(&self, stack: &str, request: &wire::AbortRequest) -> Call<()> {
+        self.post(&["swarm", "stacks", stack, "abort"])
+            .json(request)
     }
 
     pub fn release_lease(&self, id: &str, body: &wire::LeaseRelease) -> Call<wire::LeaseReleased> {

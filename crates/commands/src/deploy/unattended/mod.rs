@@ -110,6 +110,13 @@ async fn deploy(cx: &Context, job: &Job, report: &RefCell<Report>) -> Result {
     };
     report.borrow_mut().outcome = Outcome::Unchanged;
 
+    if let Some(abandoned) = &job.abandoned {
+        if ops::settle::run(cx, name, abandoned).boxed_local().await? {
+            report.borrow_mut().outcome = Outcome::Deployed;
+        }
+        return Ok(());
+    }
+
     let proposal = if job.commit.is_some() {
         let sources = &Sources::selected(&job.selection, name)?;
         let wanted = ops::follow::wanted::find(cx, sources, job)

@@ -100,7 +100,7 @@ async fn wait(project: &Project<'_>, first: FollowStatus) -> Result<FollowStatus
         if shown != now.pending {
             shown = now.pending;
             output::note(format!(
-                "Deploying {shown}. Its output follows when it ends, which can take minutes. The cluster continues if you end this command"
+                "Deploying {shown}. Its output follows when it ends; shoal deploy --attach shows its migrations meanwhile. The cluster continues if you end this command"
             ));
         }
     };

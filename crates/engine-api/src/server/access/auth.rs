@@ -16,7 +16,6 @@ use shoal_types::{
     Allow, Id, Timestamp,
     object::{AccessRole, Fork, Grant, Token, kind},
     spec::stack_of,
-    unattended::caller_name,
 };
 
 use crate::{
@@ -90,11 +89,13 @@ impl Caller {
         Self::of(Origin::Client, Identity { grant, token })
     }
 
-    /// Returns the caller of the cluster's own deployment of `stack`.
-    pub(in crate::server) fn follower(stack: &str, grant: Grant) -> Self {
+    /// Returns the caller of the cluster's own deployment. `name` is [`Job::caller`].
+    ///
+    /// [`Job::caller`]: shoal_types::unattended::Job::caller
+    pub(in crate::server) fn follower(name: String, grant: Grant) -> Self {
         let token = Some(TokenUsed {
             id: String::new(),
-            name: caller_name(stack),
+            name,
             expires_at: None,
             login: None,
         });
@@ -108,7 +109,7 @@ impl Caller {
             .token
             .as_ref()
             .filter(|token| token.id.is_empty())?;
-        token.name.strip_prefix(&caller_name(""))
+        Some(token.name.split_once(':')?.1)
     }
 
     /// Turns a token into one for the stack or rehearsal that `headers` select. The leader repeats

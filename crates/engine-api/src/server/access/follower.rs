@@ -78,7 +78,7 @@ mod tests {
             )
         };
         let token = Caller::new(Origin::Client, Grant::of(AccessRole::Deploy));
-        let follower = Caller::follower("shop", token.grant().clone());
+        let follower = Caller::follower("follow:shop".to_owned(), token.grant().clone());
 
         for (caller, sources, is_marked) in [
             (&token, "old", true),

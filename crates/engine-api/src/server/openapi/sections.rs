@@ -239,7 +239,15 @@ fn deployments() -> Vec<Operation> {
             .accepts(json::<wire::LeaseSpec>())
             .returns(201, json::<wire::Created>()),
         Operation::new("POST /swarm/leases/{id}/renew", "renewLease")
-            .doc("Renews a lease, which otherwise expires after 20 seconds."),
+            .doc("Renews a lease, which otherwise expires after 20 seconds.")
+            .optional::<String>("undoing", "Why the holder undoes its deployment. This confirms a cancellation.")
+            .returns(200, json::<wire::LeaseRenewed>()),
+        Operation::new("POST /swarm/stacks/{name}/cancel", "cancelDeployment")
+            .doc("Requests that the running or unfinished deployment is undone, and does not wait for that.")
+            .accepts(json::<wire::CancelRequest>()),
+        Operation::new("POST /swarm/stacks/{name}/abort", "abortTasks")
+            .doc("Stops migrations, and ends their PostgreSQL sessions and those whose client has gone.")
+            .accepts(json::<wire::AbortRequest>()),
         Operation::new("POST /swarm/leases/{id}/release", "releaseLease")
             .doc("Ends a deployment. The outcome `deployed` records the named services.")
             .accepts(json::<wire::LeaseRelease>())

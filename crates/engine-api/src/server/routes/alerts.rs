@@ -38,9 +38,10 @@ pub(crate) async fn create(
 ) -> ApiResult<(StatusCode, Json<wire::Created>)> {
     let manager = backend.manager()?;
     let id = Id::from_random(rand::random());
-    let headers = spec.headers.clone();
+    let (headers, announces) = (spec.headers.clone(), spec.deployments);
     let mut alert = Alert::new(id, spec.name.clone(), body(spec)?);
     alert.extensions.alert_headers = headers;
+    alert.extensions.announced = announces.then(Default::default);
     let alert = named::validated(alert)?;
 
     if manager.basis().await?.list::<kind::Alert>().count() >= MAX_ALERTS {
@@ -87,6 +88,10 @@ fn body(spec: wire::AlertSpec) -> ApiResult<AlertState> {
     if format == AlertFormat::Heartbeat && !spec.stack.is_empty() {
         return Err(invalid("Stack", "a heartbeat covers the whole cluster"));
     }
+    if spec.deployments && format.is_periodic() {
+        let problem = "heartbeats and the alertmanager format cannot announce deployments";
+        return Err(invalid("Deployments", problem));
+    }
     let interval = match spec.interval {
         0 => DEFAULT_INTERVAL,
         _ if !format.is_periodic() => {
@@ -128,6 +133,7 @@ fn describe(alert: &Alert) -> wire::Alert {
         stack: body.stack.clone(),
         interval: interval.filter(|_| body.format.is_periodic()).unwrap_or(0),
         header_names: alert.extensions.alert_headers.keys().cloned().collect(),
+        deployments: alert.extensions.announced.is_some(),
         firing: notices.clone().filter(|n| n.ended.is_none()).count(),
         pending: notices.filter(|n| !n.is_delivered).count(),
         failing_since: failure.map(|failure| failure.since.into()),

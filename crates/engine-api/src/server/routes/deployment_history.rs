@@ -5,9 +5,14 @@
 use shoal_engine::clock::now;
 use shoal_manager::{
     State,
-    projects::deployments::{self, Report},
+    projects::{
+        deployments::{self, Report},
+        settle,
+    },
 };
-use shoal_types::object::{Deployment, HistoryEntry, HistoryResult, Sensitive, SourceCommit, kind};
+use shoal_types::object::{
+    Deployment, HistoryEntry, HistoryResult, Lease, Sensitive, SourceCommit, kind,
+};
 
 use super::deployments::check_stack;
 use crate::{
@@ -56,6 +61,7 @@ pub(crate) async fn list(
         entries: shown.collect(),
         is_partial: lease.is_some_and(|lease| lease.is_partial()),
         modified: Vec::new(),
+        active: lease.and_then(|lease| active(&state, lease)),
     };
 
     let mut entries = history.entries.iter_mut();
@@ -69,6 +75,23 @@ pub(crate) async fn list(
             .unwrap_or_default();
     }
     Ok(Json(history))
+}
+
+fn active(state: &State, lease: &Lease) -> Option<wire::ActiveDeployment> {
+    let is_running = deployments::is_running(state, &lease.name, now());
+    if !lease.action().is_deployment() || !(is_running || settle::is_pending(state, lease)) {
+        return None;
+    }
+
+    let settlement = lease.extensions.settlement.as_ref();
+    let cancellation = settlement.and_then(|own| own.cancellation.clone());
+    Some(wire::ActiveDeployment {
+        since: settlement
+            .map_or(lease.meta.created_at, |own| own.since)
+            .into(),
+        cancellation: cancellation.map(|own| own.reason).unwrap_or_default(),
+        is_abandoned: !is_running,
+    })
 }
 
 /// Returns the services of `record` that no longer run its containers.
@@ -183,7 +206,7 @@ fn printable(text: &str) -> String {
     )
 }
 
-fn line(text: &str) -> String {
+pub(super) fn line(text: &str) -> String {
     head(text, MAX_LINE).replace(['\n', '\t'], " ")
 }
 

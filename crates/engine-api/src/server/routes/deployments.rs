@@ -1,6 +1,6 @@
 //! The deployments of `shoal deploy` and their leases. See [`shoal_manager::projects::deployments`].
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, time::Duration};
 
 use axum::extract::Path;
 use http::{HeaderMap, StatusCode};
@@ -177,6 +177,7 @@ pub(crate) async fn acquire(
     super::holds::check_client(&state, &headers, &spec.name)?;
     let requester = caller
         .followed()
+        .filter(|_| spec.restore.is_empty())
         .and_then(|stack| manager.follow_requester(stack));
     let request = LeaseRequest::Acquire(Acquisition {
         action: spec.action,
@@ -190,6 +191,8 @@ pub(crate) async fn acquire(
         },
         restore: Some(spec.restore).filter(|id| !id.is_empty()),
         entry: spec.details.map(deployment_history::entry).map(Box::new),
+        grant: Some(caller.grant().clone()),
+        timeout: (spec.timeout > 0).then(|| Duration::from_nanos(spec.timeout.unsigned_abs())),
     });
     manager.change_lease(id, request).await?;
     let id = id.to_string();
@@ -232,11 +235,24 @@ pub(crate) async fn renew(
     backend: Backend,
     caller: Caller,
     Path(id): Path<String>,
-) -> ApiResult<()> {
+    query: Query,
+) -> ApiResult<Json<wire::LeaseRenewed>> {
     let manager = backend.manager()?;
     let state = manager.state().await?;
     let lease = find(&state, &caller, &id)?;
-    Ok(manager.change_lease(lease.id, LeaseRequest::Renew).await?)
+
+    let request = match query.text("undoing") {
+        "" => LeaseRequest::Renew,
+        reason => LeaseRequest::Undo(deployment_history::line(reason)),
+    };
+    manager.change_lease(lease.id, request).await?;
+
+    let settlement = lease.extensions.settlement.as_ref();
+    let cancellation = settlement.and_then(|own| own.cancellation.clone());
+    let unheard = cancellation.filter(|own| !own.is_heard);
+    Ok(Json(wire::LeaseRenewed {
+        cancellation: unheard.map(|own| own.reason).unwrap_or_default(),
+    }))
 }
 
 pub(crate) async fn release(

@@ -6,6 +6,7 @@ mod audit;
 mod backups;
 mod balance;
 mod build;
+mod cancel;
 mod checks;
 mod configs;
 mod containers;

@@ -8,8 +8,12 @@ use axum::{
 use http::{HeaderMap, StatusCode};
 use shoal_api_types::channel::{Channel, Event, Message};
 use shoal_engine::{Command, Ended, Engine, Foreground, runtime::TerminalSize, standalone::Status};
-use shoal_manager::{OneOffCommand, one_off_job, undeployed_job};
-use shoal_types::{ContainerId, ServiceId, TaskState, object::Kind, text::error_chain};
+use shoal_manager::{
+    OneOffCommand, mark_restored, one_off_job, projects::deployments, undeployed_job,
+};
+use shoal_types::{
+    ContainerId, ServiceId, TaskState, object::Kind, spec::stack_of, text::error_chain,
+};
 use tokio::{
     io::AsyncWriteExt,
     time::{Duration, sleep, timeout},
@@ -86,6 +90,14 @@ pub(crate) async fn create(
         super::registry_auth::add_login(&state, &headers, None, &mut spec);
         if let Some(confinement) = caller.confinement() {
             confinement.service(&state, &spec)?;
+        }
+        // An administrator's command must not trust the images and volumes that a token chose.
+        let records = deployments::records(&state, stack_of(&spec.labels).unwrap_or_default());
+        let record = records
+            .iter()
+            .find(|own| Some(own.body.number) == request.deployment);
+        if let Some(recorded) = record.and_then(|own| own.body.confined.as_ref()) {
+            mark_restored(recorded, None, &mut spec);
         }
         super::stacks::admit(&backend, &caller, &state, &spec).await?;
         undeployed_job(&state, service, spec, command, rand::random())?

@@ -6,7 +6,7 @@ use http::Method;
 use shoal_types::object::kind;
 
 use super::{
-    alerts, api_access, audit, backups, balance, build, checks, configs,
+    alerts, api_access, audit, backups, balance, build, cancel, checks, configs,
     containers::{self, exec, files, inspect, lifecycle, stats, streams, websocket},
     deployment_history, deployments, dry_run, failover, follow, forks, host_paths,
     images::{self, cluster, transfer},
@@ -169,6 +169,8 @@ pub(in crate::server) fn routes() -> Vec<Route> {
         POST   "/swarm/leases/create"             Cluster,     Deploy(Filtered) => deployments::acquire;
         POST   "/swarm/leases/{id}/renew"         Cluster,     Deploy(Filtered) => deployments::renew;
         POST   "/swarm/leases/{id}/release"       Cluster,     Deploy(Filtered) => deployments::release;
+        POST   "/swarm/stacks/{name}/cancel"      Cluster,     Deploy(Filtered) => cancel::cancel;
+        POST   "/swarm/stacks/{name}/abort"       Cluster,     Deploy(Filtered) => cancel::abort;
 
         GET    "/swarm/stacks"                          Cluster,             Inspect(Filtered) => stacks::list;
         GET    "/swarm/stacks/{name}/expiry"            Cluster,             Deploy(Filtered)  => stacks::plan_expiry;

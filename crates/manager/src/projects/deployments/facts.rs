@@ -9,7 +9,7 @@ use shoal_types::{
 /// Larger facts are not stored, so that the record still fits into one entry of the Raft log.
 const MAX_SIZE: usize = 512 << 10;
 
-pub(super) fn newest<'a>(state: &'a State, stack: &str) -> Option<&'a Deployment> {
+pub(crate) fn newest<'a>(state: &'a State, stack: &str) -> Option<&'a Deployment> {
     let records = state.list_in_stack::<kind::Deployment>(stack);
     records
         .max_by_key(|record| record.body.number)

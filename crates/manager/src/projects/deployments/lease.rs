@@ -183,7 +183,10 @@ fn end(
         kept.extensions.history = history::trimmed(entries, LEASE_BUDGET);
         if !is_partial {
             // The lease stays only for its entries.
-            kept.body = LeaseState::default();
+            (kept.body, kept.extensions.settlement) = (LeaseState::default(), None);
+        } else if let (Outcome::Undone, Some(own)) = (outcome, &mut kept.extensions.settlement) {
+            // What remains is from an earlier deployment, which nobody has cancelled.
+            (own.cancellation, own.restored) = (None, None);
         }
         vec![set_renewal(&kept, None)]
     } else {

@@ -9,7 +9,7 @@ use shoal_types::{
     ServiceId, Timestamp,
     object::{Attempt, Deployer, FollowedGit, Following, HistoryEntry, Pause, Revision},
     spec::stack_of,
-    unattended::{Outcome, Rollout, caller_name},
+    unattended::{Outcome, Report, Rollout, caller_name},
 };
 
 use super::attempt::{self, is_success, results, short_id};
@@ -110,6 +110,23 @@ pub(crate) fn before_removal(state: &State, id: ServiceId) -> Vec<Change> {
         }
         _ => Vec::new(),
     }
+}
+
+/// Returns the command that ends the automatic update of `stack` as a failure, if there is one.
+pub(crate) fn cancel(
+    state: &State,
+    stack: &str,
+    reason: &str,
+    now: Timestamp,
+) -> Option<Vec<Change>> {
+    let attempt = of(state, stack)?.attempt.clone()?;
+    let report = Report {
+        error: format!("the deployment {reason}"),
+        ..Report::default()
+    };
+    Some(edit(state, stack, |own| {
+        attempt::finish(own, attempt, report, now)
+    }))
 }
 
 /// The hazards of `consent` are accepted only if it names `head`.

@@ -19,8 +19,8 @@ mod tests;
 
 pub(crate) use self::{
     attempt::MAX_QUIET_ERRORS,
-    manual::{before_lease, before_removal},
-    run::{Shared, run},
+    manual::{before_lease, before_removal, cancel},
+    run::{Shared, deploy, run, try_commit},
 };
 pub use self::{
     attempt::{is_success, next, results, short_id},

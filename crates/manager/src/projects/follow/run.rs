@@ -122,14 +122,14 @@ pub(super) fn now(store: &Store, hub: &Hub) -> Now {
     }
 }
 
-async fn try_commit(store: &Store, changes: Vec<Change>) -> bool {
+pub(crate) async fn try_commit(store: &Store, changes: Vec<Change>) -> bool {
     let result = store.propose(propose::command(changes)).await;
     result
         .inspect_err(|error| debug!(%error, "failed to update a followed project"))
         .is_ok()
 }
 
-pub(super) async fn deploy(
+pub(crate) async fn deploy(
     io: &dyn FollowIo,
     job: Job,
     grant: &Grant,

@@ -29,6 +29,7 @@ mod deploy;
 
 pub mod error;
 mod error_hints;
+mod forge;
 mod image;
 mod inspect;
 mod json;
@@ -171,6 +172,7 @@ async fn run(session: &Session, command: TopCommand) -> Result {
     match command {
         TopCommand::Backup(command) => Box::pin(backup::run(session, command)).await,
         TopCommand::Alert(command) => alert::run(session, command).await,
+        TopCommand::Forge(command) => forge::run(session, command).await,
         TopCommand::Builder(command) => build::cache::run(session, command).await,
         TopCommand::Ci(command) => Box::pin(ci::run(session, command)).await,
         TopCommand::Config(command) => object::run_config(session, command).await,

@@ -191,7 +191,8 @@ fn lacks_permission(error: &ForgeError) -> bool {
 }
 
 /// Returns the checks of all jobs, less those of replaced runs, plus one for each run whose jobs
-/// do not show that it is unfinished or has failed.
+/// do not show that it is unfinished or has failed. A run that has passed has such a check too,
+/// which shows that it has made up for a run of an earlier commit that never had jobs.
 fn evaluate(runs: &[Run], mut jobs: Vec<Job>) -> Vec<Check> {
     let current = newest(runs);
     let has = |run: &Run, job: &Job| job.check_suite == Some(run.suite());
@@ -204,8 +205,8 @@ fn evaluate(runs: &[Run], mut jobs: Vec<Job>) -> Vec<Check> {
         let is_shown = (jobs.iter()).any(|job| has(run, job) && job.progress.state() == state);
         let name = run.name.as_ref().filter(|name| !name.is_empty());
         let name = name.unwrap_or(&run.path).clone();
-        (matches!(state, CheckState::Pending | CheckState::Failed) && !is_shown)
-            .then_some(Check { name, state })
+        let is_open = matches!(state, CheckState::Pending | CheckState::Failed);
+        ((is_open && !is_shown) || state == CheckState::Passed).then_some(Check { name, state })
     });
     let of_jobs = jobs.iter().map(|job| Check {
         name: job.name.clone(),

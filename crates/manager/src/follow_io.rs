@@ -6,7 +6,7 @@ use futures_util::future::BoxFuture;
 use shoal_types::{
     git::{DeployKey, GitCredentials, GitError, GitSource, HostKey, Refs},
     object::{FollowedGit, Grant},
-    unattended::{Job, Report},
+    unattended::{Inputs, Job, Report},
 };
 
 /// The newest commit of a source.
@@ -31,6 +31,15 @@ pub trait FollowIo: Debug + Send + Sync {
         source: &'a GitSource,
         credentials: &'a GitCredentials,
     ) -> BoxFuture<'a, Result<Refs, GitError>>;
+
+    /// Identifies the project's files in `commit`. `None` if they cannot be fetched.
+    fn inputs<'a>(
+        &'a self,
+        _git: &'a FollowedGit,
+        _commit: &'a str,
+    ) -> BoxFuture<'a, Option<Inputs>> {
+        Box::pin(async { None })
+    }
 
     /// Returns the end of the output of the running deployment of `stack`.
     fn output(&self, _stack: &str) -> String {

@@ -66,6 +66,7 @@ async fn control(store: &Store, hub: &Arc<Hub>) {
         () = Box::pin(crate::projects::stacks::run(store, hub)) => {}
         () = Box::pin(crate::projects::points::run(store, hub)) => {}
         () = Box::pin(crate::projects::follow::run(store, hub)) => {}
+        () = Box::pin(crate::projects::forge::run(store, hub)) => {}
         () = Box::pin(crate::projects::settle::run(store, hub)) => {}
         () = Box::pin(crate::projects::updates::run(store, hub)) => {}
         () = Box::pin(crate::projects::migrate::run(store)) => {}

@@ -125,6 +125,7 @@ extensions! {
         341 => external_volumes: BTreeMap<String, std::collections::BTreeSet<String>>;
         /// The log has a command about a project, which managers of the previous release cannot read.
         342 => stores_projects: bool;
+        343 => forges: Vec<crate::forge::ForgeAccount>, level GUARDS;
     }
 
     /// Extension fields of a [`Node`](crate::object::Node).

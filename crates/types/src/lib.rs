@@ -32,6 +32,7 @@ pub mod nat;
 pub mod object;
 mod one_off;
 pub mod project_files;
+pub mod promotion;
 pub mod release;
 pub mod selection;
 mod shared;

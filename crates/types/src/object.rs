@@ -15,6 +15,7 @@ pub(crate) mod maintenance;
 mod meta;
 pub(crate) mod named;
 mod operation;
+mod pipeline;
 mod point;
 pub mod project;
 mod recovery;
@@ -67,7 +68,7 @@ pub use updates::{Candidate, CandidateStage, ImageWatch, Recipe, RecipeService, 
 
 use self::project::Held;
 pub use self::{
-    certificate::*, deployment::*, meta::Meta, named::*, router_settings::*, volume::*,
+    certificate::*, deployment::*, meta::Meta, named::*, pipeline::*, router_settings::*, volume::*,
 };
 use crate::{
     ClusterId, ContainerId, Desired, NetworkId, NodeId, RaftId, ServiceId, Shared, Slot, TaskId,

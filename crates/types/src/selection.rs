@@ -59,6 +59,8 @@ pub struct SourceRecord {
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub mounted: MountedVersions,
     pub timeouts: Timeouts,
+    /// `None` after a deployment of only some services.
+    pub builds: Option<crate::promotion::Builds>,
 }
 
 /// The limits of `x-timeout`. A deployment that exceeds one is cancelled.

@@ -9,6 +9,7 @@ pub use crate::labels::SOURCES_LABEL;
 use crate::{
     Allow, Timestamp,
     object::{Sensitive, SourceCommit},
+    promotion::Promotion,
     selection::{Attributes, Selection},
 };
 
@@ -77,6 +78,14 @@ pub struct Job {
     pub commit: Option<SourceCommit>,
     /// The branch or tag of that commit. Empty for the default branch.
     pub reference: String,
+    /// [`Self::expected`] is deployed even if the branch has moved on, unless it has left the branch.
+    pub is_pinned: bool,
+    /// Set if the images are another project's: its deployment, or why that cannot be used now.
+    pub promotion: Option<Result<Promotion, String>>,
+    /// For the preview of a pull request, the time until it expires.
+    pub lifetime: Option<Duration>,
+    /// A plan also checks that the files can describe the previews of pull requests.
+    pub has_previews: bool,
     /// Set if the job deploys nothing new, and instead ends this deployment.
     pub abandoned: Option<Abandoned>,
 }

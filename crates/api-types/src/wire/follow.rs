@@ -34,6 +34,20 @@ object! {
         accept: Vec<String> = "Accept" omitempty;
         /// The full hash of the commit that `Accept` applies to. A plan uses it instead of the newest one.
         revision: String = "Revision" omitempty;
+        /// Without it, the earlier settings stay.
+        pipeline: Option<Pipeline> = "Pipeline" omitempty;
+    }
+
+    /// What a commit must pass before it is deployed, and the previews of pull requests.
+    Pipeline {
+        /// The names of checks. Without any, all checks count if the forge is connected.
+        wait_for: Vec<String> = "WaitFor" omitempty;
+        ignore_checks: bool = "IgnoreChecks" omitempty;
+        /// The project whose images are used. A commit waits until that project runs it.
+        from: String = "From" omitempty;
+        previews: bool = "Previews" omitempty;
+        /// The project whose data and variables a preview may copy.
+        preview_data: String = "PreviewData" omitempty;
     }
 
     /// A file or directory that Git lacks, has encrypted, or has without its mode and owner.
@@ -69,17 +83,25 @@ object! {
         host_key: String = "HostKey" omitempty;
         /// The host key's fingerprint, if that key was neither given nor pinned earlier.
         fingerprint: String = "Fingerprint" omitempty;
+        /// The address of the connected forge that has the repository, for any transport.
+        forge: String = "Forge" omitempty;
     }
 
     FollowStatus {
         phase: FollowPhase = "Phase";
-        /// Why the phase is `paused`, `retrying` or `unreachable`.
+        /// Why the phase is `paused`, `retrying`, `unreachable`, `checking` or `blocked`.
         reason: String = "Reason" omitempty;
         /// The settings without credentials. Absent unless the project follows Git.
         git: Option<FollowRequest> = "Git" omitempty;
         deploy_key: String = "DeployKey" omitempty;
         /// The commit of the followed branch or tag.
         head: String = "Head" omitempty;
+        /// The address of the connected forge that has the repository.
+        forge: String = "Forge" omitempty;
+        /// Why commit statuses or previews do not work.
+        forge_error: String = "ForgeError" omitempty;
+        /// The names of the previews of pull requests.
+        previews: Vec<String> = "Previews" omitempty;
         /// The current leader's last successful poll.
         checked_at: Time = "CheckedAt" omitempty;
         /// The revision that is queued or being deployed.
@@ -129,6 +151,29 @@ object! {
         accept: Vec<String> = "Accept" omitempty;
         carry_data: bool = "CarryData" omitempty;
         no_rehearse: bool = "NoRehearse" omitempty;
+        /// Deploys `Revision` although it has not passed its checks. It needs the admin role.
+        skip_checks: bool = "SkipChecks" omitempty;
+    }
+}
+
+impl Pipeline {
+    pub fn needs_forge(&self) -> bool {
+        self.previews || !self.wait_for.is_empty()
+    }
+
+    /// Says which commits are deployed. `forge` is the address of the connected forge, or empty.
+    pub fn describe(&self, forge: &str) -> String {
+        let checks = match &self.wait_for[..] {
+            [] if self.ignore_checks || forge.is_empty() => None,
+            [] => Some(format!("its checks on {forge} have passed")),
+            names => Some(format!("it has passed {} on {forge}", names.join(", "))),
+        };
+        let source = (!self.from.is_empty()).then(|| format!("{} runs it", self.from));
+        let conditions: Vec<_> = checks.into_iter().chain(source).collect();
+        match conditions.join(", and ").as_str() {
+            "" => "each commit, whatever its checks say".to_owned(),
+            conditions => format!("a commit when {conditions}"),
+        }
     }
 }
 
@@ -153,6 +198,8 @@ impl FollowStatus {
             FollowPhase::Paused => format!("paused, because {reason}"),
             FollowPhase::Waiting => "an update has hazards, and waits for you".to_owned(),
             FollowPhase::Failed => "an update has failed".to_owned(),
+            FollowPhase::Checking => format!("{pending} waits, because {reason}"),
+            FollowPhase::Blocked => format!("{pending} is not deployed, because {reason}"),
             other => other.to_string(),
         }
     }

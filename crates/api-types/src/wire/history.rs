@@ -39,6 +39,8 @@ object! {
         commit: Option<DeploymentCommit> = "Commit" omitempty;
         /// Why the stack was deployed without its source.
         cause: String = "Cause" omitempty;
+        /// The deployment of another project whose images it took.
+        promoted_from: String = "PromotedFrom" omitempty;
         /// For a rollback, the number of the deployment that it restored.
         restored: Option<u64> = "Restored" omitempty;
         result: DeploymentResult = "Result";
@@ -77,6 +79,7 @@ object! {
         commit: Option<DeploymentCommit> = "Commit" omitempty;
         /// If it is set, the deployment keeps the commit of the live one.
         cause: String = "Cause" omitempty;
+        promoted_from: String = "PromotedFrom" omitempty;
         changes: Vec<String> = "Changes" omitempty;
         /// The data that the deployment detaches or carries over, or whose detachment it accepts.
         data: Vec<super::DataEntry> = "Data" omitempty;
@@ -96,6 +99,10 @@ impl DeploymentEntry {
         match (self.restored, self.cause.as_str(), &self.commit) {
             (Some(number), "", _) => format!("Rollback to {number}"),
             (Some(number), cause, _) => format!("Rollback to {number} ({cause})"),
+            (None, "", commit) if !self.promoted_from.is_empty() => {
+                let subject = commit.as_ref().map_or("Images", |own| &own.subject);
+                format!("{subject} (from {})", self.promoted_from)
+            }
             (None, "", Some(commit)) => commit.subject.clone(),
             (None, "", None) => {
                 let mut steps = self.changes.iter().filter(|line| !line.starts_with(' '));

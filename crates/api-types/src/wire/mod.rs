@@ -20,6 +20,7 @@ mod event;
 mod failover;
 mod files;
 mod follow;
+mod forge;
 mod history;
 mod image;
 pub mod json;
@@ -65,6 +66,7 @@ pub use self::{
     failover::*,
     files::*,
     follow::*,
+    forge::*,
     history::*,
     image::*,
     log::*,

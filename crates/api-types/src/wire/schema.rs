@@ -12,6 +12,7 @@ use shoal_types::{
         Sensitive,
         project::{Action, Held, Hold, Remedy},
     },
+    promotion::{Builds, Promotion},
 };
 
 use super::{
@@ -144,6 +145,26 @@ described! {
             Field::new::<String>("WorkingDir", "", ""),
             Field::new::<super::Map>("Env", "", "The variables with a path or a version."),
             Field::new::<String>("Base", "", "`alpine`, a Debian release, or empty."),
+        ],
+    };
+    Promotion => Schema::Object {
+        name: "Promotion",
+        doc: "The live deployment of a project whose images another one takes.",
+        fields: &[
+            Field::new::<String>("project", "", ""),
+            Field::new::<u64>("number", "", ""),
+            Field::new::<Vec<String>>("commits", "", "Its commit, and later ones with the same files."),
+            Field::new::<bool>("is_dirty", "", "Its checkout had uncommitted changes."),
+            Field::new::<Builds>("builds", "", ""),
+            Field::new::<super::Map>("pulled", "", "The images from registries, by service."),
+        ],
+    };
+    Builds => Schema::Object {
+        name: "Builds",
+        doc: "",
+        fields: &[
+            Field::new::<BTreeMap<String, super::Map>>("settings", "", "A digest of each setting, by service."),
+            Field::new::<super::Map>("images", "", "The built images, by service."),
         ],
     };
     ObjectRef => Schema::Object {

@@ -95,6 +95,7 @@ states! {
     }
 
     /// The state of a project's automatic updates. `waiting` means that an update has hazards.
+    /// With `checking` and `blocked`, a commit has not passed its checks yet, or has failed them.
     FollowPhase {
         Off = "off",
         Current = "current",
@@ -104,6 +105,8 @@ states! {
         Waiting = "waiting",
         Failed = "failed",
         Paused = "paused",
+        Checking = "checking",
+        Blocked = "blocked",
     }
 
     /// How an automatic update, or its plan, has ended.

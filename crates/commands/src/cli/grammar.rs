@@ -72,6 +72,9 @@ pub(crate) enum TopCommand {
     /// Manage the webhooks that are notified of problems
     #[command(subcommand)]
     Alert(crate::alert::AlertCommand),
+    /// Connect the cluster to GitHub, GitLab or Gitea
+    #[command(subcommand)]
+    Forge(crate::forge::ForgeCommand),
     /// Manage the backups of the volumes and of the cluster
     #[command(subcommand)]
     Backup(crate::backup::BackupCommand),

@@ -24,7 +24,7 @@ use shoal_project::{
 };
 
 use crate::{
-    error::{CliError, Result},
+    error::{CliError, Result, failed},
     opts::{
         BadValue, Consent,
         hazards::{self, SafetyArgs},
@@ -58,6 +58,9 @@ pub(crate) struct DeployArgs {
     /// Remove a new stack with its volumes this long after its last deployment, such as 3d; "never" ends that
     #[arg(long, value_name = "duration", value_parser = parse_expiry, conflicts_with = "rollback")]
     pub(crate) expires: Option<i64>,
+    /// Use the images that this project or environment runs, and build nothing
+    #[arg(long, value_name = "string", conflicts_with_all = ["control", "rollback", "update_images", "no_cache", "pull"])]
+    from: Option<String>,
     /// Wait this long for another deployment of the stack to end (15m without a value)
     #[arg(long, value_name = "duration", value_parser = crate::token::lifetime, num_args = 0..=1, default_missing_value = "15m")]
     lock_wait: Option<i64>,
@@ -161,6 +164,7 @@ impl DeployArgs {
             prunes: self.prune,
             with_registry_auth: self.with_registry_auth,
             lifetime: self.expires,
+            promotion: None,
             timeout: (self.timeout).map(|nanos| Duration::from_nanos(nanos.unsigned_abs())),
             services: self.services.clone(),
             carries_data: self.carry_data,
@@ -237,6 +241,12 @@ async fn attempt(session: &Session, args: &DeployArgs) -> Result {
 async fn deploy_files(cx: &Context, args: &DeployArgs) -> Result {
     let (sources, name) = (&args.sources, args.project_name.as_deref());
     let (mut options, mut consent) = (args.options(), args.safety.consent());
+    if let Some(from) = &args.from {
+        let source = compose::Outline::read(sources).and_then(|outline| outline.stack(from, None));
+        let source = source.unwrap_or_else(|_| from.clone());
+        let found = cx.for_stack(&source).promotion(&source).await;
+        options.promotion = Some(found.map_err(failed("use", "the images of", &source))?);
+    }
 
     let confirm_copy: &dyn Fn() -> Result = &|| {
         args.consent

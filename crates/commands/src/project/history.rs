@@ -163,6 +163,9 @@ fn details(entry: &DeploymentEntry) -> String {
     let mut text = format!("Deployment:  {}", entry.id);
     let mut field = |name: &str, value: &str| text.push_str(&format!("\n{name:13}{value}"));
     field("Result:", status(entry));
+    if !entry.promoted_from.is_empty() {
+        field("Images from:", &entry.promoted_from);
+    }
     if entry.restored.is_some() || !entry.cause.is_empty() {
         field("Reason:", &entry.title());
     }

@@ -24,7 +24,7 @@ use shoal_manager::{FollowIo, Revision, projects::updates::Registries};
 use shoal_types::{
     git::{DeployKey, GitCredentials, GitError, GitErrorKind, GitSource, HostKey, Refs},
     object::{FollowedGit, Grant},
-    unattended::{GATE, Job, Outcome, Report},
+    unattended::{GATE, Inputs, Job, Outcome, Report},
 };
 
 use self::{
@@ -117,6 +117,10 @@ impl Runner {
         let named = Some(job.expected.as_str()).filter(|hash| job.plan_only && !hash.is_empty());
         let mut checkout =
             Checkout::fetch(Git::new(&self.volatile, revision)?, work, named).await?;
+        if job.is_pinned && !checkout.go_back_to(&job.expected).await? {
+            report.outcome = Outcome::Superseded;
+            return Ok(());
+        }
         let commit = report.commit.insert(checkout.commit().await?);
         if !job.expected.is_empty() && job.expected != commit.hash {
             report.outcome = Outcome::Superseded;
@@ -191,6 +195,7 @@ impl Runner {
             .map_err(failed("start the deployment"))?;
         let replaced = async {
             match git.filter(|_| !job.plan_only) {
+                Some(_) if job.is_pinned => newest::admit(gate).await,
                 Some(git) => self.until_replaced(git, report, gate).await,
                 None => std::future::pending().await,
             }
@@ -221,6 +226,14 @@ impl Runner {
 impl FollowIo for Runner {
     fn registries(&self) -> &dyn Registries {
         &self.registries
+    }
+
+    fn inputs<'a>(
+        &'a self,
+        git: &'a FollowedGit,
+        commit: &'a str,
+    ) -> BoxFuture<'a, Option<Inputs>> {
+        Box::pin(async move { Some(self.examine(git, Some(commit)).await.ok()?.1) })
     }
 
     fn output(&self, stack: &str) -> String {

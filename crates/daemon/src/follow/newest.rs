@@ -4,8 +4,8 @@ use std::future::pending;
 
 use shoal_manager::Revision;
 use shoal_types::{
-    object::FollowedGit,
-    unattended::{Outcome, Report},
+    object::{FollowedGit, SourceCommit},
+    unattended::{Inputs, Outcome, Report},
 };
 use tokio::{io::AsyncWriteExt as _, net::UnixListener, time::timeout};
 
@@ -57,13 +57,37 @@ impl Runner {
             return Ok(());
         }
 
-        let work = self.workspaces.create().await?;
-        let mut checkout =
-            Checkout::fetch(Git::new(&self.volatile, revision)?, &work, None).await?;
-        (known.commit, known.inputs) = (
-            Some(checkout.commit().await?),
-            Some(checkout.select(&git.selection).await?),
-        );
+        let (commit, inputs) = self.examine(git, None).await?;
+        (known.commit, known.inputs) = (Some(commit), Some(inputs));
         Ok(())
     }
+
+    /// Fetches `commit`, or else the newest one, and returns it with its inputs.
+    pub(super) async fn examine(
+        &self,
+        git: &FollowedGit,
+        commit: Option<&str>,
+    ) -> Result<(SourceCommit, Inputs)> {
+        let revision = Revision {
+            source: &git.source,
+            credentials: &git.credentials,
+        };
+        let work = self.workspaces.create().await?;
+        let mut checkout =
+            Checkout::fetch(Git::new(&self.volatile, revision)?, &work, commit).await?;
+        Ok((
+            checkout.commit().await?,
+            checkout.select(&git.selection).await?,
+        ))
+    }
+}
+
+/// Lets a commit that has passed its checks continue. A newer one may never pass them.
+pub(super) async fn admit(gate: UnixListener) -> Result<Report> {
+    let (mut stream, _) = gate
+        .accept()
+        .await
+        .map_err(failed("answer the deployment"))?;
+    let _ = stream.write_all(b"y").await;
+    pending().await
 }

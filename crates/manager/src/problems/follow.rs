@@ -61,6 +61,26 @@ pub(super) fn check(findings: &mut Findings<'_>) {
             finding.problem.stack != stack || !is_symptom(state, following, &finding.problem, now)
         });
 
+        // The forge shows the failure of a preview to the author of its pull request.
+        if following.preview.is_some() {
+            continue;
+        }
+
+        if let Some(own) = following.gate.waiting.last().filter(|own| own.is_blocked) {
+            let message = format!(
+                "commit {:.7} is not deployed, because {}",
+                own.commit, own.reason
+            );
+            let object = format!("{stack}@{:.7}", own.commit);
+            let finding = findings.add(
+                ProblemKind::UpdateWaiting,
+                &object,
+                &message,
+                command.clone(),
+            );
+            stack.clone_into(&mut finding.problem.stack);
+        }
+
         let stuck = following
             .attempt
             .as_ref()
@@ -68,6 +88,7 @@ pub(super) fn check(findings: &mut Findings<'_>) {
         if let Some(error) = following
             .poll_error
             .as_ref()
+            .or(following.gate.error.as_ref())
             .or_else(|| stuck.map(|own| &own.error))
         {
             let message = format!("it gets no updates: {error}");

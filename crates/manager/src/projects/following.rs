@@ -2,7 +2,12 @@
 
 use shoal_raft_store::{Change, State};
 use shoal_types::{
-    object::{AccessRole, Following, Grant, Lease, Pause, UpdatePolicy, kind, project::Action},
+    forge::ForgeAccount,
+    git::GitSource,
+    object::{
+        AccessRole, FollowedGit, Following, Grant, Lease, Pause, UpdatePolicy, kind,
+        project::Action,
+    },
     unattended::caller_name,
 };
 
@@ -36,10 +41,48 @@ pub fn pause_of(state: &State, following: &Following) -> Option<Pause> {
     }
 }
 
+pub fn forges(state: &State) -> &[ForgeAccount] {
+    state.cluster().map_or(&[], |own| &own.extensions.forges)
+}
+
+/// Returns the connected forge that has `source`, and the repository's path there.
+pub fn forge_of<'a>(
+    state: &'a State,
+    source: &'a GitSource,
+) -> Option<(&'a ForgeAccount, &'a str)> {
+    (forges(state).iter()).find_map(|forge| Some((forge, forge.repository(source)?)))
+}
+
+/// Returns whether a commit must pass its CI before it is deployed.
+pub(super) fn reads_checks(state: &State, git: &FollowedGit) -> bool {
+    !git.pipeline.wait_for.is_empty()
+        || (!git.pipeline.ignores_checks && forge_of(state, &git.source).is_some())
+}
+
+pub(super) fn is_gated(state: &State, git: &FollowedGit) -> bool {
+    reads_checks(state, git) || !git.pipeline.images_from.is_empty()
+}
+
+/// Returns the names of the previews that the cluster keeps for the pull requests of `stack`.
+pub fn previews<'a>(state: &'a State, stack: &'a str) -> impl Iterator<Item = (&'a str, u64)> {
+    all(state).filter_map(move |(name, own)| {
+        let preview = own
+            .preview
+            .as_ref()
+            .filter(|preview| preview.project == stack)?;
+        Some((name, preview.number))
+    })
+}
+
+/// A fork follows nothing, unless it is the preview of a pull request.
+pub(super) fn is_plain_fork(state: &State, stack: &str) -> bool {
+    state.fork_of(stack).is_some() && of(state, stack).is_none_or(|own| own.preview.is_none())
+}
+
 pub(crate) fn check_may_follow(state: &State, stack: &str) -> Result<(), ControlError> {
     let problem = if state.is_drill() {
         "this cluster is a drill".to_owned()
-    } else if state.fork_of(stack).is_some() {
+    } else if is_plain_fork(state, stack) {
         format!("{stack} is a fork")
     } else {
         return stacks::check_free(state, stack);

@@ -5,6 +5,7 @@ pub mod checks;
 pub mod deployments;
 pub mod follow;
 mod following;
+pub mod forge;
 pub mod forks;
 pub mod holds;
 pub mod lease;

@@ -14,6 +14,8 @@ use super::step::{Plan, Step};
 pub struct Origin {
     pub commit: Option<DeploymentCommit>,
     pub cause: String,
+    /// The deployment of another project whose images it takes, or empty.
+    pub promoted_from: String,
     pub recipe: Option<shoal_api_types::wire::Recipe>,
     /// The data that it detaches or carries over.
     pub data: Vec<DataEntry>,
@@ -36,6 +38,7 @@ impl Origin {
         DeploymentDetails {
             commit: self.commit.clone(),
             cause: self.cause.clone(),
+            promoted_from: self.promoted_from.clone(),
             is_rehearsal: false,
             data: self.data.clone(),
             changes: lines.iter().map(|line| mask.change(line)).collect(),

@@ -11,6 +11,8 @@ pub struct Options {
     pub with_registry_auth: bool,
     /// The value of `--expires`.
     pub lifetime: Option<i64>,
+    /// The deployment whose images are used instead of builds.
+    pub promotion: Option<shoal_types::promotion::Promotion>,
     /// The value of `--timeout`.
     pub timeout: Option<Duration>,
     /// The keys of the services to deploy. Empty for all.

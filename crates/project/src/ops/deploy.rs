@@ -3,7 +3,7 @@
 use futures_util::{FutureExt as _, future::LocalBoxFuture};
 use shoal_api_types::wire::DataEntry;
 use shoal_compose::{Loaded, Sources, load_with_notices, selection::relative};
-use shoal_types::{object::project::Action, unattended::Job};
+use shoal_types::{object::project::Action, promotion::Promotion, unattended::Job};
 
 use crate::{
     error::{Error, Result},
@@ -15,7 +15,7 @@ use crate::{
     },
     plan::{
         decide::{Decided, Decision, Prepared, Source, decide},
-        digests, mounted, origin,
+        digests, mounted, origin, promotion,
         proposal::Proposal,
         recipe,
         safety::Safety,
@@ -162,6 +162,12 @@ async fn from_files(
         expiry,
         ..Source::default()
     };
+    // The leader plans the newest commit, which waits until the other project runs it.
+    let only_plans = cx.caller.job().is_some_and(|job| job.plan_only);
+    if let Some(promoted) = options.promotion.as_ref().filter(|_| !only_plans) {
+        promotion::check_commit(promoted, source.commit.as_ref())?;
+    }
+
     let mut checkout = Checkout::read(&loaded.directory, cx.caller.job());
     source.files = survey.as_ref().ok().map(|survey| {
         translate::origin::read(
@@ -335,10 +341,21 @@ async fn complete(
 ) -> Result<Proposal> {
     let Prepared {
         survey,
-        source,
+        mut source,
         mut notes,
+        builds,
         ..
     } = prepared;
+    // Only the decision knows which services keep their deployed images.
+    if let (Some(files), Some((settings, users))) = (&mut source.files, builds) {
+        files.record.builds = Some(promotion::record(
+            settings,
+            &users,
+            &decided.desired,
+            &survey.stack(),
+        ));
+        source.recipe.sources = serde_json::json!(files.record).to_string();
+    }
     let mut plan = decided.plan;
     cx.notes(&decided.notes);
 
@@ -368,6 +385,7 @@ async fn complete(
         Origin {
             commit: source.commit,
             cause: source.cause,
+            promoted_from: options.promotion.iter().map(Promotion::origin).collect(),
             recipe: Some(source.recipe),
             lifetime: options.lifetime.unwrap_or(0),
             ..Origin::default()

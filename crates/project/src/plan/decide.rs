@@ -60,6 +60,11 @@ pub(crate) struct Source {
 /// The inputs of a decision. The images of `desired` are built and pinned.
 #[derive(Default)]
 pub(crate) struct Prepared {
+    /// For all services from files: the settings of the builds, and the services that use them.
+    pub builds: Option<(
+        super::promotion::Settings,
+        std::collections::BTreeSet<String>,
+    )>,
     pub survey: Survey,
     pub desired: Desired,
     pub source: Source,

@@ -15,6 +15,7 @@ pub mod migrated;
 pub(crate) mod mounted;
 pub(crate) mod origin;
 pub mod progress;
+pub(crate) mod promotion;
 pub mod proposal;
 pub(crate) mod provenance;
 pub(crate) mod recipe;

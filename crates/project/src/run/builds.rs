@@ -3,6 +3,8 @@
 use std::{collections::BTreeMap, path::PathBuf, rc::Rc};
 
 use futures_util::{StreamExt as _, TryFutureExt as _, TryStreamExt as _, stream};
+use shoal_image_name::reference::Reference;
+use shoal_types::promotion::Promotion;
 
 use super::{
     build_recipe::Recipe,
@@ -11,7 +13,7 @@ use super::{
 use crate::{
     error::{Error, Result},
     model::{build::CONNECTIONS, desired::Desired, reference, spec::IMAGE, stack::Stack},
-    plan::provenance::Provenance,
+    plan::{promotion, provenance::Provenance},
     translate::{build_inputs::Doubts, builds::Request},
 };
 
@@ -30,25 +32,63 @@ pub(crate) async fn build(
     provenance: &mut Provenance,
     doubts: &mut Doubts,
 ) -> Result<Vec<String>> {
-    let tagged = |image: &str| {
-        reference::parse(image).map(shoal_image_name::reference::Reference::with_default_tag)
-    };
     let mut built = Vec::new();
     let results = run_all(cx, &requests, memory).await;
     let results = results.map_err(|error| error.wrap("", doubts.checkout.hint()))?;
     for (request, (recipe, (id, inputs))) in requests.iter().zip(results) {
-        let name = &request.service;
         doubts.add(&request.args, &*inputs);
         recipe.inputs.get_or_init(|| inputs);
-        let digest = id.parse().map_err(|_| {
-            Error::message(format!("the build of {name} returned no valid image ID"))
-        })?;
-        let tag = tagged(&request.image)?;
-        let pinned = tag.clone().with_digest(digest).familiar();
+        let image = pinned_image(request, &id, stack)?;
         let context = PathBuf::from(&request.args.path);
-        provenance.add(pinned.clone(), move || recipe.sources(context));
-        built.push((stack.scope(name), tag.familiar(), pinned));
+        provenance.add(image.2.clone(), move || recipe.sources(context));
+        built.push(image);
     }
+    Ok(pin(desired, built))
+}
+
+/// Like [`build`], with the images of `source` instead of new ones. Also returns lines for the plan.
+pub(crate) fn promote(
+    source: &Promotion,
+    requests: &[Request],
+    stack: &Stack<'_>,
+    desired: &mut Desired,
+) -> Result<(Vec<String>, Vec<String>)> {
+    let (mut found, mut unbuilt) = (Vec::new(), Vec::new());
+    for request in requests {
+        match promotion::image_of(source, request, desired, stack) {
+            Some(id) => found.push(pinned_image(request, id, stack)?),
+            None => unbuilt.push(request.image.as_str()),
+        }
+    }
+
+    let images = pin(desired, found);
+    Ok((
+        images,
+        promotion::pin_pulled(source, desired, &unbuilt, stack)?,
+    ))
+}
+
+/// The service that has a build, the tag of its image, and that tag with the image's ID.
+type Pinned = (String, String, String);
+
+fn pinned_image(request: &Request, id: &str, stack: &Stack<'_>) -> Result<Pinned> {
+    let name = &request.service;
+    let digest = id
+        .parse()
+        .map_err(|_| Error::message(format!("the build of {name} returned no valid image ID")))?;
+    let tag = tagged(&request.image)?;
+    Ok((
+        stack.scope(name),
+        tag.familiar(),
+        tag.with_digest(digest).familiar(),
+    ))
+}
+
+fn tagged(image: &str) -> Result<Reference> {
+    Ok(reference::parse(image)?.with_default_tag())
+}
+
+fn pin(desired: &mut Desired, built: Vec<Pinned>) -> Vec<String> {
     // Several builds may have the same tag, so a service prefers its own.
     let pinned = |service: &str, image: &str| {
         let tag = tagged(image).ok()?.familiar();
@@ -68,7 +108,7 @@ pub(crate) async fn build(
             spec.container_mut().image = image;
         }
     }
-    Ok(built.into_iter().map(|(.., pinned)| pinned).collect())
+    built.into_iter().map(|(.., pinned)| pinned).collect()
 }
 
 /// Returns the results in the order of the `requests`. The first failure cancels the other builds.

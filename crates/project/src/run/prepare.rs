@@ -29,7 +29,7 @@ use crate::{
         stack::Stack,
         survey::Survey,
     },
-    plan::{decide::Prepared, provenance::Provenance},
+    plan::{decide::Prepared, promotion, provenance::Provenance},
     translate::{
         build_inputs::Doubts,
         isolation::facts,
@@ -93,7 +93,10 @@ pub(crate) async fn run(
         },
     ) = read?;
 
-    if !builds.is_empty() {
+    let build_settings = promotion::settings(&builds, &loaded.directory);
+    if let Some(source) = &options.promotion {
+        promotion::check_settings(source, &build_settings)?;
+    } else if !builds.is_empty() {
         cx.open_connections(builds.len().min(2) * CONNECTIONS);
         cx.caller.expect_build(cx);
     }
@@ -152,16 +155,28 @@ pub(crate) async fn run(
             .await?;
     }
     let mut doubts = Doubts::new(&loaded, is_unattended, checkout);
-    let built = builds::build(
-        cx,
-        builds,
-        manager.info.mem_total,
-        &deployment.stack,
-        &mut deployment.desired,
-        &mut provenance,
-        &mut doubts,
-    )
-    .await?;
+    let (stack, desired) = (&deployment.stack, &mut deployment.desired);
+    let built = if let Some(source) = &options.promotion {
+        let (images, lines) = builds::promote(source, &builds, stack, desired)?;
+        loaded.report.plan_notes.extend(lines);
+        images
+    } else {
+        let memory = manager.info.mem_total;
+        builds::build(
+            cx,
+            builds,
+            memory,
+            stack,
+            desired,
+            &mut provenance,
+            &mut doubts,
+        )
+        .await?
+    };
+    let users = desired
+        .specs()
+        .filter(|spec| built.iter().any(|image| image == spec.image()));
+    let built_services = users.map(|spec| spec.name.clone()).collect();
     // The stack may have changed during a build, unless its result came from the cache.
     if !built.iter().all(|image| is_deployed(image, &existing)) {
         let (newer, outside) = tokio::join!(
@@ -199,6 +214,10 @@ pub(crate) async fn run(
         snapshot_volumes: protection.snapshot_volumes,
         has_protected_data: protection.has_protected_data,
         provenance: Some(provenance),
+        builds: options
+            .services
+            .is_empty()
+            .then_some((build_settings, built_services)),
         ..Prepared::default()
     })
 }

@@ -4,9 +4,10 @@ use std::{collections::BTreeMap, time::Duration};
 
 use serde::{Deserialize, Serialize};
 
-use super::Grant;
+use super::{Gate, Grant, Pipeline, PreviewOf};
 use crate::{
     Timestamp,
+    forge::CommitStatus,
     git::{DeployKey, GitCredentials, GitSource},
     object::Sensitive,
     selection::{Selection, StoredFile},
@@ -21,8 +22,14 @@ pub struct Following {
     /// The key that the cluster has generated. It exists before the repository accepts it.
     pub deploy_key: Option<DeployKey>,
     pub git: Option<FollowedGit>,
-    /// The commit that the followed reference pointed to at the last poll.
+    /// The newest commit of the followed reference that may be deployed. Empty if there is none yet.
     pub head: String,
+    pub gate: Gate,
+    /// The statuses that the forge has accepted, by commit.
+    pub reported: BTreeMap<String, CommitStatus>,
+    /// Why statuses or previews do not work.
+    pub forge_error: Option<String>,
+    pub preview: Option<PreviewOf>,
     /// Why the polls keep failing.
     pub poll_error: Option<String>,
     pub pause: Option<Pause>,
@@ -32,6 +39,16 @@ pub struct Following {
     pub images: super::ImageWatch,
     /// The project's logins as values of `X-Registry-Auth`, by the host of their registry.
     pub logins: BTreeMap<String, Sensitive>,
+}
+
+impl Following {
+    /// Returns the commit that the followed reference pointed to at the last poll.
+    pub fn newest(&self) -> &str {
+        self.gate
+            .waiting
+            .last()
+            .map_or(&self.head, |own| &own.commit)
+    }
 }
 
 /// The choices of `shoal project follow`.
@@ -46,6 +63,8 @@ pub struct FollowedGit {
     /// By their paths in the repository.
     #[serde(default)]
     pub stored: BTreeMap<String, StoredFile>,
+    #[serde(default)]
+    pub pipeline: Pipeline,
 }
 
 impl FollowedGit {

@@ -19,6 +19,9 @@ pub struct HistoryEntry {
     pub commit: Option<SourceCommit>,
     /// Why the stack was deployed without its source, such as `env set DEBUG`.
     pub cause: String,
+    /// The deployment of another project whose images it took.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub promoted_from: String,
     /// For a rollback, the number of the record that it restored.
     pub restored: Option<u64>,
     /// The lines of the plan.

@@ -35,7 +35,8 @@ pub(super) async fn add_alert(cx: &Context, run: &Run) -> Result {
         &stack
     };
     let command = format!(
-        "shoal alert add{}{} {} -",
+        "shoal alert add{}{}{} {} -",
+        run.switch("deployments"),
         flags("format", &[&format]),
         flags("stack", &[&stack]),
         quote_if_needed(&name)

@@ -1,15 +1,15 @@
 //! Creates a project that follows a Git repository.
 
-use shoal_api_types::wire::FollowRequest;
+use shoal_api_types::wire::{FollowRequest, ForgeSpec, Pipeline};
 use shoal_project::{
     error::{Error, Result},
     model::stack::Stack,
-    ops::follow::questions::Answers,
+    ops::follow::{questions::Answers, sync::check_pipeline},
     plan::variables::set::entered,
     run::context::Context,
     text::shell::quote_if_needed,
 };
-use shoal_types::forge_url;
+use shoal_types::{forge_url, git::GitSource, object::Sensitive};
 
 use super::{
     run::{Run, flags},
@@ -31,7 +31,9 @@ pub(super) async fn run(cx: &Context, run: &Run) -> Result {
         .map_err(|error| Error::message(format!("The Git URL is not valid: {error}")))?;
 
     let admin = form.is_set("admin");
+    let (pipeline, forge) = (pipeline(run), forge(run, &source));
     let mut request = FollowRequest {
+        pipeline: Some(pipeline.clone()),
         source: form.get("source").trim().to_owned(),
         files: form.words("files"),
         environment: form.get("environment").trim().to_owned(),
@@ -44,7 +46,12 @@ pub(super) async fn run(cx: &Context, run: &Run) -> Result {
         admin,
         ..FollowRequest::default()
     };
-    let keys = cx.follow_keys(name, &request).await?;
+    let mut keys = cx.follow_keys(name, &request).await?;
+    if let Some(forge) = &forge {
+        keys.forge.clone_from(&forge.url);
+    }
+    check_pipeline(cx, &pipeline, &keys).await?;
+    let gate = format!("The cluster deploys {}.", pipeline.describe(&keys.forge));
     request.host_key.clone_from(&keys.host_key);
 
     store_answers(cx, run).await?;
@@ -59,6 +66,10 @@ pub(super) async fn run(cx: &Context, run: &Run) -> Result {
         flags("env", &[&request.environment]),
         flags("allow", &request.allow),
         run.switch("admin"),
+        flags("wait-for", &pipeline.wait_for),
+        flags("from", &[&pipeline.from]),
+        run.switch("previews"),
+        flags("preview-data", &[&pipeline.preview_data]),
         if form.is_set("password") {
             " --password-stdin".to_owned()
         } else {
@@ -66,13 +77,60 @@ pub(super) async fn run(cx: &Context, run: &Run) -> Result {
         },
     ];
     let mut review = updates::review_of_plan(cx, name, &plan, command.concat()).await?;
-    review.basis = review.basis.map(|commit| commit + &request.host_key);
+    review.basis = review
+        .basis
+        .map(|commit| commit + &request.host_key + &gate);
+    review.notes.push(gate);
+    if let Some(ForgeSpec { url, .. }) = &forge {
+        review.notes.push(format!("This stores the token for {url}. Other projects that follow a repository there then wait for their checks too."));
+        review.command = format!(
+            "shoal forge add {} --token-stdin && {}",
+            quote_if_needed(url),
+            review.command
+        );
+    }
 
     request.accept = run.confirm(review)?.accept;
+    if let Some(forge) = &forge {
+        cx.add_forge(forge).await?;
+    }
 
     request.revision = plan.commit.map(|commit| commit.hash).unwrap_or_default();
     let status = updates::wait(cx, run, cx.follow(name, &request).await?).await?;
     updates::conclude(cx, run, &status, status.last_commit.as_ref()).await
+}
+
+fn pipeline(run: &Run) -> Pipeline {
+    let names = run.form.get("wait-for").split(',').map(str::trim);
+    Pipeline {
+        wait_for: names
+            .filter(|name| !name.is_empty())
+            .map(str::to_owned)
+            .collect(),
+        ignore_checks: false,
+        from: run.form.get("from").trim().to_owned(),
+        previews: run.form.is_set("previews"),
+        preview_data: run.form.get("preview-data").trim().to_owned(),
+    }
+}
+
+/// Returns the forge to connect, if the form has a token for one.
+fn forge(run: &Run, source: &GitSource) -> Option<ForgeSpec> {
+    let token = Some(run.form.get("forge-token").trim()).filter(|token| !token.is_empty())?;
+    let url = match (
+        run.form.get("forge").trim(),
+        source.url.starts_with("https://"),
+    ) {
+        ("", true) => format!("https://{}", source.server()),
+        // The port of SSH says nothing about that of the API.
+        ("", false) => format!("https://{}", source.server().split(':').next()?),
+        (given, _) => given.to_owned(),
+    };
+    Some(ForgeSpec {
+        url,
+        token: Sensitive(token.to_owned()),
+        ..ForgeSpec::default()
+    })
 }
 
 /// The leader plans with the stored variables, so they are stored before the confirmation.

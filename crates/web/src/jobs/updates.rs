@@ -170,6 +170,7 @@ pub(super) async fn decide(cx: &Context, run: &Run) -> Result {
         accept,
         carry_data,
         no_rehearse,
+        skip_checks: false,
     };
     let now = wait(cx, run, cx.sync_project(name, &request).await?).await?;
     let last = if result.images.is_empty() {
@@ -246,11 +247,8 @@ fn output(result: &UpdateResult) -> &str {
 pub(super) async fn wait(cx: &Context, run: &Run, first: FollowStatus) -> Result<FollowStatus> {
     let mut board = cx.board(Channel::Transient, false);
     let mut show = |now: FollowStatus| {
-        drop(board.show(
-            "Deploying",
-            &format!("{}\n{}", now.pending, now.output),
-            None,
-        ));
+        let text = format!("{}\n{}", now.summary(), now.output);
+        drop(board.show("Update", &text, None));
     };
     sync::wait(cx, run.target(), first, &mut show).await
 }

@@ -65,6 +65,15 @@ fn inputs(context: &Context, job: Job) -> Markup {
                 (text("files", "Compose files", "", false, "The default is compose.yaml."))
                 (text("environment", "Environment", "", false, "A name in x-environments."))
             }
+            details {
+                summary { "Checks and previews" }
+                (secret("forge-token", "Forge token", false, "Connects GitHub, GitLab or Gitea. A commit is then deployed only when its checks have passed."))
+                (text("forge", "Forge address", "", false, "The default is https:// and the server of the Git URL."))
+                (text("wait-for", "Required checks", "", false, "Names, separated by commas. The default is all checks."))
+                (text("from", "Take the images from", "", false, "A project that tests each commit first, such as shop-staging."))
+                (check("previews", "Deploy a preview of each pull request"))
+                (text("preview-data", "Data for previews", "", false, "The project that they may copy, such as shop-staging."))
+            }
         },
         Job::SetVariable | Job::UnsetVariable => html! {
             (text("item", "Name", item, true, ""))

@@ -4,7 +4,11 @@ use maud::{Markup, html};
 use shoal_api_types::wire::{Condition, FollowPhase, UpdateOutcome, UpdateResult};
 
 use super::{context::Context, format, widgets};
-use crate::{action::shell_word, job::Job, location::Location};
+use crate::{
+    action::shell_word,
+    job::Job,
+    location::{Location, View},
+};
 
 pub(super) fn card(context: &Context) -> Markup {
     let status = context.data.details.follow.as_ref();
@@ -13,7 +17,7 @@ pub(super) fn card(context: &Context) -> Markup {
     };
     let condition = match status.phase {
         FollowPhase::Current => Condition::Healthy,
-        FollowPhase::Deploying => Condition::Changing,
+        FollowPhase::Deploying | FollowPhase::Checking => Condition::Changing,
         FollowPhase::Failed => Condition::Failing,
         _ => Condition::Warning,
     };
@@ -27,10 +31,15 @@ pub(super) fn card(context: &Context) -> Markup {
             header { h2 { "Automatic updates" } (widgets::state(condition, status.phase.as_str())) }
             dl.facts {
                 (widgets::fact("Follows", html! { bdi { (status.git.as_ref().map_or("Image tags", |git| &git.source)) } }))
+                @if let Some(pipeline) = status.git.as_ref().and_then(|git| git.pipeline.as_ref()) {
+                    (widgets::fact("Deploys", html! { bdi { (pipeline.describe(&status.forge)) } }))
+                }
+                (widgets::fact("Previews", html! { @for name in &status.previews { (widgets::link(View::Stack, name)) " " } }))
                 (widgets::fact("Newest commit", html! { @if !status.head.is_empty() { code { (format!("{:.7}", status.head)) } } }))
                 (widgets::fact("Last check", context.time(status.checked_at)))
                 (widgets::fact("State", html! { (status.summary()) }))
             }
+            @if !status.forge_error.is_empty() { div.body { p.hazard.tinted.warn { (status.forge_error) } } }
             @if status.phase == FollowPhase::Paused {
                 div.body { h3 { "To resume, deploy the newest commit or run" } (widgets::command(&format!("{sync} --resume"))) }
             }

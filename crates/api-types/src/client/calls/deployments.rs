@@ -21,6 +21,11 @@ impl Client {
         call.query("stack", stack).decode()
     }
 
+    /// Describes the live images of `stack`. Fails if another project cannot take them now.
+    pub fn promotion(&self, stack: &str) -> Call<shoal_types::promotion::Promotion> {
+        self.get(&["swarm", "stacks", stack, "promotion"]).decode()
+    }
+
     /// Fails with status 409 while another deployment holds the stack's lease.
     pub fn create_lease(&self, spec: &wire::LeaseSpec) -> Call<wire::Created> {
         let call = self.post(&["swarm", "leases", "create"]);

@@ -2,10 +2,23 @@
 
 use crate::{
     client::call::{Call, Client},
-    wire::{FollowKeys, FollowRequest, FollowStatus, SyncRequest, UpdateResult},
+    wire::{FollowKeys, FollowRequest, FollowStatus, Forge, ForgeSpec, SyncRequest, UpdateResult},
 };
 
 impl Client {
+    pub fn forges(&self) -> Call<Vec<Forge>> {
+        self.get(&["swarm", "forges"]).decode()
+    }
+
+    /// Tests the token, and stores it.
+    pub fn add_forge(&self, spec: &ForgeSpec) -> Call<Forge> {
+        self.post(&["swarm", "forges"]).json(spec).decode()
+    }
+
+    pub fn remove_forge(&self, url: &str) -> Call<()> {
+        self.delete(&["swarm", "forges"]).query("url", url)
+    }
+
     pub fn follow_status(&self, stack: &str) -> Call<FollowStatus> {
         self.get(&["swarm", "stacks", stack, "follow"]).decode()
     }

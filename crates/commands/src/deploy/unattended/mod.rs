@@ -5,6 +5,7 @@ use std::{cell::RefCell, rc::Rc};
 use futures_util::FutureExt as _;
 use shoal_api_types::{
     client::{Client, Endpoint},
+    convert::nanos,
     wire::ErrorCode,
 };
 use shoal_compose::Sources;
@@ -18,7 +19,12 @@ use shoal_project::{
     plan::safety::Safety,
     run::context::Context,
 };
-use shoal_types::unattended::{Job, OpenHazard, Outcome, Report, SOCKET};
+use shoal_types::{
+    object::PreviewOf,
+    promotion::Promotion,
+    selection::Selection,
+    unattended::{Job, OpenHazard, Outcome, Report, SOCKET},
+};
 
 use crate::{
     caller::CommandLine,
@@ -101,6 +107,8 @@ async fn deploy(cx: &Context, job: &Job, report: &RefCell<Report>) -> Result {
     let options = Options {
         prunes: job.commit.is_some(),
         carries_data: job.carry_data,
+        lifetime: job.lifetime.map(nanos),
+        promotion: promotion(job)?,
         rehearsal: if job.skips_rehearsal {
             Rehearsal::Never
         } else {
@@ -119,6 +127,9 @@ async fn deploy(cx: &Context, job: &Job, report: &RefCell<Report>) -> Result {
 
     let proposal = if job.commit.is_some() {
         let sources = &Sources::selected(&job.selection, name)?;
+        if job.plan_only && job.has_previews {
+            check_previews(job)?;
+        }
         let wanted = ops::follow::wanted::find(cx, sources, job)
             .boxed_local()
             .await;
@@ -189,6 +200,40 @@ async fn deploy(cx: &Context, job: &Job, report: &RefCell<Report>) -> Result {
     )
     .boxed_local()
     .await
+}
+
+/// The other project may have begun its next deployment since the commit passed the gate. That is
+/// no fault of the commit, and a newer one will follow.
+fn promotion(job: &Job) -> Result<Option<Promotion>> {
+    let usable = |source: Promotion| {
+        if job.plan_only || source.has_commit(&job.expected) {
+            return Ok(source);
+        }
+        Err(format!("{} no longer runs this commit", source.project))
+    };
+    let source = job.promotion.clone().map(|found| found.and_then(usable));
+    source
+        .transpose()
+        .map_err(|reason| CliError::Message(reason).with_outcome(Outcome::Transient))
+}
+
+/// Fails unless the files have an environment for the previews of pull requests.
+fn check_previews(job: &Job) -> Result {
+    let (project, environment) = (&job.stack, PreviewOf::ENVIRONMENT);
+    let selection = Selection {
+        environment: Some(environment.to_owned()),
+        ..job.selection.clone()
+    };
+    let example = PreviewOf {
+        project: project.clone(),
+        number: 1,
+    };
+    Sources::selected(&selection, &example.stack()).map(drop).map_err(|error| {
+        CliError::from(error).wrap(
+            "cannot deploy previews: ",
+            format!("\nCommit an entry of x-environments such as: {environment}: {{stack: \"{project}-pr-*\"}}"),
+        )
+    })
 }
 
 fn outcome_of(error: &CliError) -> Outcome {

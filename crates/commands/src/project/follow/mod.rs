@@ -1,5 +1,6 @@
 //! `shoal project follow` and `unfollow`.
 
+mod pipeline;
 mod setup;
 pub(super) mod show;
 pub(super) mod sync;
@@ -10,10 +11,10 @@ use clap::{ArgGroup, Args};
 use shoal_api_types::wire::{
     FollowPhase, FollowRequest, FollowStatus, UpdateOutcome, UpdateResult,
 };
-use shoal_project::{model::hazard::Kind, text::shell::quote_if_needed};
+use shoal_project::{model::hazard::Kind, ops::follow, text::shell::quote_if_needed};
 use shoal_types::Allow;
 
-use self::setup::Setup;
+use self::{pipeline::PipelineArgs, setup::Setup};
 use super::Project;
 use crate::{
     backup::ssh_keys,
@@ -56,6 +57,8 @@ pub(super) struct FollowArgs {
     /// Read the password or token for HTTPS from stdin
     #[arg(long, group = "settings", group = "password")]
     password_stdin: bool,
+    #[command(flatten)]
+    pipeline: PipelineArgs,
     /// Also include the services of this profile
     #[arg(long, value_name = "list", group = "settings")]
     profile: Vec<String>,
@@ -93,6 +96,7 @@ impl FollowArgs {
             && texts.iter().all(|text| text.is_none())
             && !(self.consent.confirmation.yes
                 && (!self.files.is_empty() || self.environment.is_some()))
+            && self.pipeline == PipelineArgs::default()
             && self.store.is_empty()
             && self.unstore.is_empty()
             && self.interval.is_none()
@@ -136,6 +140,7 @@ impl FollowArgs {
                 .unwrap_or_default(),
             username: self.username.clone().unwrap_or_default(),
             accept: self.accept.clone(),
+            pipeline: Some(self.pipeline.apply(base.pipeline.unwrap_or_default())),
             ..FollowRequest::default()
         };
 
@@ -190,6 +195,8 @@ pub(super) async fn run(project: &Project<'_>, args: &FollowArgs) -> Result {
     };
 
     let keys = api.follow_keys(name, &setup.request).await?;
+    let pipeline = setup.request.pipeline.clone().unwrap_or_default();
+    follow::sync::check_pipeline(&project.session.engine(), &pipeline, &keys).await?;
     if keys.deploy_key != before.deploy_key || args.source.is_some() {
         show::keys(&keys)?;
     }
@@ -205,6 +212,10 @@ pub(super) async fn run(project: &Project<'_>, args: &FollowArgs) -> Result {
     output::line(format!(
         "The repository's deployments get {}",
         show::access(&setup.request)
+    ))?;
+    output::line(format!(
+        "The cluster deploys {}",
+        pipeline.describe(&keys.forge)
     ))?;
     if args.consent.preview.plan {
         return Ok(());

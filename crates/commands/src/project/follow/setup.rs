@@ -65,6 +65,8 @@ impl<'a> Setup<'a> {
                 )));
             }
         }
+        // Naming the repository again must not remove its gate.
+        base.pipeline = status.git.as_ref().and_then(|git| git.pipeline.clone());
         let (source, _) = forge_url::parse(&base.source)
             .map_err(|error| CliError::message(format!("invalid Source: {error}")))?;
 

@@ -1,7 +1,7 @@
 //! Prints the state of a project's automatic updates.
 
 use shoal_api_types::wire::{
-    FollowKeys, FollowPhase, FollowRequest, FollowStatus, Time, UpdateResult, json,
+    FollowKeys, FollowPhase, FollowRequest, FollowStatus, Pipeline, Time, UpdateResult, json,
 };
 use shoal_project::text::{human, printable};
 
@@ -68,7 +68,10 @@ pub(super) fn status(name: &str, status: &FollowStatus, format: Option<&str>) ->
     }
 
     summary(name, status, true)?;
-    if matches!(status.phase, FollowPhase::Failed | FollowPhase::Waiting) {
+    if matches!(
+        status.phase,
+        FollowPhase::Failed | FollowPhase::Waiting | FollowPhase::Blocked
+    ) {
         output::note(format!(
             "To see the output and decide, run: shoal project -p {name} sync"
         ));
@@ -94,6 +97,19 @@ pub(in crate::project) fn after_history(name: &str, status: &FollowStatus) -> Re
     Ok(())
 }
 
+fn previews(pipeline: &Pipeline, names: &[String]) -> String {
+    let list = if names.is_empty() {
+        "none now".to_owned()
+    } else {
+        names.join(", ")
+    };
+    match pipeline.preview_data.as_str() {
+        _ if !pipeline.previews => String::new(),
+        "" => list,
+        source => format!("{list}; they may copy {source}"),
+    }
+}
+
 fn summary(name: &str, status: &FollowStatus, with_settings: bool) -> Result {
     let ago = |time: Time| {
         let text = time
@@ -109,6 +125,7 @@ fn summary(name: &str, status: &FollowStatus, with_settings: bool) -> Result {
         ],
         Some(git) => {
             let environment = Some(&git.environment).filter(|name| !name.is_empty());
+            let pipeline = git.pipeline.clone().unwrap_or_default();
             let options = [
                 flags("-f", &git.files),
                 flags("--profile", &git.profiles),
@@ -121,6 +138,8 @@ fn summary(name: &str, status: &FollowStatus, with_settings: bool) -> Result {
                 ),
                 ("Options", options.concat().trim().to_owned()),
                 ("Runs with", access(git)),
+                ("Deploys", pipeline.describe(&status.forge)),
+                ("Previews", previews(&pipeline, &status.previews)),
                 (
                     "Stored",
                     git.stored
@@ -137,7 +156,10 @@ fn summary(name: &str, status: &FollowStatus, with_settings: bool) -> Result {
         }
     };
     rows.extend(with_settings.then(|| ("Logins", status.logins.join(", "))));
-    rows.push(("State", status.summary()));
+    rows.extend([
+        ("State", status.summary()),
+        ("Forge", status.forge_error.clone()),
+    ]);
     for result in status.results() {
         let label = if result.images.is_empty() {
             "Commit"

@@ -36,6 +36,9 @@ pub(crate) struct SyncArgs {
     /// Accept or retry only this revision (default: the one that has failed or is waiting)
     #[arg(long, value_name = "string", value_parser = NonEmptyStringValueParser::new(), requires = "decision")]
     revision: Option<String>,
+    /// Deploy the commit of --revision although it has not passed its checks
+    #[arg(long, group = "decision", requires = "revision", conflicts_with_all = ["accept", "carry_data", "no_rehearse", "retry"])]
+    skip_checks: bool,
 }
 
 pub(crate) async fn run(project: &Project<'_>, args: &SyncArgs) -> Result {
@@ -46,6 +49,12 @@ pub(crate) async fn run(project: &Project<'_>, args: &SyncArgs) -> Result {
 
     let mut request = SyncRequest {
         resume: args.resume,
+        skip_checks: args.skip_checks,
+        revision: args
+            .revision
+            .clone()
+            .filter(|_| args.skip_checks)
+            .unwrap_or_default(),
         ..SyncRequest::default()
     };
     if asks && !args.resume && before.phase == FollowPhase::Paused {
@@ -74,6 +83,7 @@ pub(crate) async fn run(project: &Project<'_>, args: &SyncArgs) -> Result {
                 let (accept, carry_data) = (args.accept.clone(), args.carry_data);
                 let request = SyncRequest {
                     resume: false,
+                    skip_checks: false,
                     no_rehearse: args.no_rehearse,
                     revision,
                     accept,
@@ -97,7 +107,12 @@ pub(super) fn open(status: &FollowStatus) -> impl Iterator<Item = &UpdateResult>
 async fn wait(project: &Project<'_>, first: FollowStatus) -> Result<FollowStatus> {
     let mut shown = String::new();
     let mut show = |now: FollowStatus| {
-        if shown != now.pending {
+        if now.phase == FollowPhase::Checking {
+            let line = format!("Commit {}", now.summary());
+            if !now.pending.is_empty() && std::mem::replace(&mut shown, line.clone()) != line {
+                output::note(printable::one_line(&line));
+            }
+        } else if shown != now.pending {
             shown = now.pending;
             output::note(format!(
                 "Deploying {shown}. Its output follows when it ends; shoal deploy --attach shows its migrations meanwhile. The cluster continues if you end this command"
@@ -146,6 +161,13 @@ pub(super) async fn finish(
                 ));
             }
             (FollowPhase::Failed | FollowPhase::Waiting, Some(result)) => result,
+            (FollowPhase::Blocked, _) => {
+                return Err(CliError::message(format!(
+                    "Commit {}.\nPush a fix, or run the check again. An administrator can deploy the commit all the same with: shoal project -p {name} sync --revision {} --skip-checks",
+                    printable::one_line(&now.summary()),
+                    now.pending
+                )));
+            }
             _ => return Err(CliError::message(format!("{name}: {}", now.summary()))),
         };
 

@@ -116,6 +116,21 @@ impl<'a> Checkout<'a> {
         Ok(checkout)
     }
 
+    /// Selects `hash` instead of the newest commit. Returns `false` unless it is one of the last
+    /// hundred of the branch, because a force-push may have withdrawn it.
+    pub(super) async fn go_back_to(&mut self, hash: &str) -> Result<bool> {
+        if self.commit().await?.hash == hash {
+            return Ok(true);
+        }
+
+        self.download(&["--depth=100"], &self.reference).await?;
+        let history = self
+            .run(&["rev-list", "--max-count=10000", &self.commit, "--"])
+            .await?;
+        self.commit = format!("{hash}^{{commit}}");
+        Ok(history.lines().any(|own| own == hash))
+    }
+
     /// Creates a repository for hashes like this one.
     async fn init(&self, hash: &str) -> Result<()> {
         let format = if hash.len() == 64 { "sha256" } else { "sha1" };

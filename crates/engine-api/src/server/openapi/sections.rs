@@ -481,6 +481,19 @@ fn following() -> Vec<Operation> {
         Operation::new("POST /swarm/stacks/{name}/sync/plan", "planSync")
             .doc("Plans the deployment of the newest commit.")
             .returns(200, json::<wire::UpdateResult>()),
+        Operation::new("GET /swarm/stacks/{name}/promotion", "inspectPromotion")
+            .doc("Returns the live images of a stack, for another one that takes them.")
+            .returns(200, json::<shoal_types::promotion::Promotion>()),
+        Operation::new("GET /swarm/forges", "listForges")
+            .doc("Returns the connected forges.")
+            .returns(200, json::<Vec<wire::Forge>>()),
+        Operation::new("POST /swarm/forges", "addForge")
+            .doc("Tests a token, and stores it for the forge in place of any earlier one.")
+            .accepts(json::<wire::ForgeSpec>())
+            .returns(200, json::<wire::Forge>()),
+        Operation::new("DELETE /swarm/forges", "removeForge")
+            .doc("Deletes the token of a forge that no project needs.")
+            .required::<String>("url", "The forge's web address."),
         Operation::new("DELETE /swarm/stacks/{name}/follow", "unfollowRepository")
             .doc("Forgets the repository and its credentials, and cancels its deployment."),
         Operation::new(

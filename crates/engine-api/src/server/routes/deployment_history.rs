@@ -130,6 +130,7 @@ pub(super) fn show(entry: HistoryEntry, sees_secrets: bool) -> wire::DeploymentE
         token: entry.deployer.token,
         commit: entry.commit.map(show_commit),
         cause: entry.cause,
+        promoted_from: entry.promoted_from,
         restored: entry.restored,
         result: match entry.result {
             HistoryResult::Running => DeploymentResult::Running,
@@ -180,6 +181,7 @@ pub(super) fn entry(details: wire::DeploymentDetails) -> HistoryEntry {
         }),
         is_rehearsal: details.is_rehearsal,
         cause: line(&details.cause),
+        promoted_from: line(&details.promoted_from),
         changes: head(&details.changes.join("\n"), MAX_CHANGES),
         ..HistoryEntry::default()
     }

@@ -20,6 +20,7 @@ use shoal_types::{
         Deployer, Deployment, DeploymentState, HistoryResult, Kind, Lease, LeaseId, NamedKind,
         Service, kind, project,
     },
+    promotion::Promotion,
     spec::{FileReference, STACK_LABEL, stack_of},
 };
 
@@ -103,6 +104,18 @@ pub(crate) async fn list(
         has_holds: migrate::is_finished(&state, stack),
         has_updates: shoal_manager::projects::follow::is_followed(&state, stack),
     }))
+}
+
+pub(crate) async fn promotion(
+    backend: Backend,
+    caller: Caller,
+    Path(stack): Path<String>,
+) -> ApiResult<Json<Promotion>> {
+    check_stack(&caller, "name", &stack)?;
+    let state = backend.manager()?.state().await?;
+    deployments::promotion(&state, &stack)
+        .map(Json)
+        .map_err(ApiError::bad_request)
 }
 
 /// Returns `None` for a config that has the labels of a record, but other content.

@@ -15,6 +15,7 @@ mod deployments;
 mod dry_run;
 mod failover;
 mod follow;
+mod forges;
 mod forks;
 mod holds;
 mod host_paths;

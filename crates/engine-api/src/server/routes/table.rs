@@ -8,7 +8,7 @@ use shoal_types::object::kind;
 use super::{
     alerts, api_access, audit, backups, balance, build, cancel, checks, configs,
     containers::{self, exec, files, inspect, lifecycle, stats, streams, websocket},
-    deployment_history, deployments, dry_run, failover, follow, forks, host_paths,
+    deployment_history, deployments, dry_run, failover, follow, forges, forks, host_paths,
     images::{self, cluster, transfer},
     log_search, logins, maintenance, metrics, migration, named, networks, nodes, one_off, overview,
     plugins, points, port_forward, recovery, registry_auth, retirement, services, stacks, swarm,
@@ -197,6 +197,10 @@ pub(in crate::server) fn routes() -> Vec<Route> {
         DELETE "/swarm/stacks/{name}/logins/{registry}" Cluster,             Admin             => registry_auth::log_out;
         POST   "/swarm/stacks/{name}/sync"              both(backups::slow), Deploy(Filtered)  => follow::sync;
         POST   "/swarm/stacks/{name}/sync/plan"         both(backups::slow), Deploy(Filtered)  => follow::plan_sync;
+        GET    "/swarm/stacks/{name}/promotion"         Cluster,             Deploy(Filtered)  => deployments::promotion;
+        GET    "/swarm/forges"                          Cluster,             Admin             => forges::list;
+        POST   "/swarm/forges"                          both(backups::slow), Admin             => forges::add;
+        DELETE "/swarm/forges"                          Cluster,             Admin             => forges::remove;
         GET    "/swarm/variables"                       Cluster,             Deploy(Filtered)  => variables::list;
         POST   "/swarm/variables/check"                 Cluster,             Deploy(Filtered)  => variables::check;
         POST   "/swarm/variables/update"                Cluster,             Deploy(Filtered)  => variables::update;

@@ -14,6 +14,7 @@ pub mod data;
 pub mod facts;
 mod history;
 mod lease;
+mod promotion;
 pub mod recipe;
 mod records;
 mod retention;
@@ -23,6 +24,7 @@ mod tests;
 pub use self::{
     history::{Outcome, Report, follows_restore, history},
     lease::{deployer, is_running},
+    promotion::promotion,
     records::{add_logins, record_of, records},
 };
 pub(crate) use self::{

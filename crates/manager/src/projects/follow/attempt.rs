@@ -4,12 +4,13 @@ use aws_lc_rs::digest::{SHA256, digest};
 use shoal_raft_store::State;
 use shoal_types::{
     Timestamp,
-    object::{Attempt, FollowedGit, Following, Revision, Tried},
+    object::{Attempt, FollowedGit, Following, PreviewOf, Revision, Tried},
     unattended::{Job, Outcome, Report},
 };
 
 use crate::projects::{
-    following::{check_may_follow, pause_of},
+    deployments,
+    following::{check_may_follow, is_gated, of, pause_of},
     updates,
 };
 
@@ -62,12 +63,14 @@ pub fn next(state: &State, stack: &str, following: &Following, now: Timestamp) -
 
     let head = new(Revision::Commit(following.head.clone()), now);
     let last = following.last_commit.as_ref();
-    let has_new_commit =
-        following.git.is_some() && last.is_none_or(|last| last.same_until != following.head);
+    let has_new_commit = following.git.is_some()
+        && !following.head.is_empty()
+        && last.is_none_or(|last| last.same_until != following.head);
 
     if let Some(open) = &following.attempt {
         match &open.revision {
             Revision::Commit(hash) if *hash == following.head => return Some(open.clone()),
+            Revision::Commit(_) if following.head.is_empty() => {}
             // The consent was for the earlier commit only.
             Revision::Commit(_) => {
                 return Some(Attempt {
@@ -95,27 +98,40 @@ pub fn next(state: &State, stack: &str, following: &Following, now: Timestamp) -
 }
 
 /// Returns a job that deploys the files that `git` selects.
-pub(super) fn checkout_job(stack: &str, git: &FollowedGit, following: Option<&Following>) -> Job {
+pub(super) fn checkout_job(state: &State, stack: &str, git: &FollowedGit) -> Job {
+    let (following, source) = (of(state, stack), &git.pipeline.images_from);
     Job {
         stack: stack.to_owned(),
         selection: git.selection.clone(),
         logins: following.map(|own| own.logins.clone()).unwrap_or_default(),
         is_first: following.is_none_or(|own| own.last_commit.is_none()),
+        promotion: (!source.is_empty()).then(|| deployments::promotion(state, source)),
+        lifetime: following
+            .and_then(|own| own.preview.as_ref())
+            .map(|_| PreviewOf::LIFETIME),
+        has_previews: git.pipeline.has_previews,
         ..Job::default()
     }
 }
 
-pub(super) fn job(stack: &str, following: &Following, attempt: &Attempt) -> Option<Job> {
+pub(super) fn job(
+    state: &State,
+    stack: &str,
+    following: &Following,
+    attempt: &Attempt,
+) -> Option<Job> {
     let job = match &attempt.revision {
         Revision::Commit(hash) => {
             let last = following
                 .last_commit
                 .as_ref()
                 .filter(|_| !attempt.is_forced);
+            let git = following.git.as_ref()?;
             Job {
                 expected: hash.clone(),
+                is_pinned: is_gated(state, git),
                 unless: last.and_then(|last| last.report.inputs.clone()),
-                ..checkout_job(stack, following.git.as_ref()?, Some(following))
+                ..checkout_job(state, stack, git)
             }
         }
         Revision::Images(images) => Job {
@@ -165,10 +181,9 @@ pub(super) fn finish(
         Outcome::Superseded => {
             // The run was cancelled, so its successor reports a result even if it is a revert.
             attempt.is_forced |= !report.error.is_empty();
-            if let Some(commit) = report.commit
-                && attempt.revision == Revision::Commit(following.head.clone())
-            {
-                following.head = commit.hash;
+            // Without a commit that may replace it, the next poll finds one.
+            if attempt.revision == Revision::Commit(following.head.clone()) {
+                following.head = report.commit.map(|own| own.hash).unwrap_or_default();
             }
         }
         Outcome::Skipped => {

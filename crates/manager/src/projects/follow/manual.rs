@@ -8,15 +8,20 @@ use shoal_raft_store::{Change, State};
 use shoal_types::{
     ServiceId, Timestamp,
     object::{Attempt, Deployer, FollowedGit, Following, HistoryEntry, Pause, Revision},
+    selection::SourceRecord,
     spec::stack_of,
     unattended::{Outcome, Report, Rollout, caller_name},
 };
 
-use super::attempt::{self, is_success, results, short_id};
+use super::{
+    attempt::{self, is_success, results, short_id},
+    gate,
+};
 use crate::{
     ControlError,
     projects::{
-        following::{edit, of, pause, pause_of},
+        deployments::recipe,
+        following::{edit, forge_of, is_gated, of, pause, pause_of},
         stack_record::epoch,
         updates,
     },
@@ -31,12 +36,19 @@ pub struct Consent {
     pub accept: Vec<String>,
     pub carry_data: bool,
     pub skips_rehearsal: bool,
+    /// `revision` is deployed although it waits at the gate.
+    pub skips_checks: bool,
 }
 
 /// The services may differ from any commit now, so the head is deployed even if it has been tried.
 fn resume(state: &State, following: &mut Following) {
     (following.epoch, following.pause) = (epoch(state), None);
     (following.attempt, following.last_commit) = (None, None);
+    // The head may be the faulty commit whose revert is still being checked.
+    if !following.gate.waiting.is_empty() {
+        following.head.clear();
+        following.gate.is_stale = true;
+    }
     updates::reopen(following);
 }
 
@@ -125,7 +137,7 @@ pub(crate) fn cancel(
         ..Report::default()
     };
     Some(edit(state, stack, |own| {
-        attempt::finish(own, attempt, report, now)
+        attempt::finish(own, attempt, report, now);
     }))
 }
 
@@ -140,12 +152,54 @@ pub(super) fn follow(
     edit(state, stack, |following| {
         resume(state, following);
         (following.git, following.poll_error) = (Some(git.clone()), None);
-        head.clone_into(&mut following.head);
-        following.attempt = (consent.revision == head).then(|| Attempt {
-            accept: consent.accept.clone(),
-            ..attempt::new(Revision::Commit(head.to_owned()), state.clock())
-        });
+        (following.head, following.forge_error) = (String::new(), None);
+        gate::offer(following, head, is_gated(state, git), state.clock());
+
+        if consent.revision != head {
+            return;
+        }
+        let accept = consent.accept.clone();
+        if let Some(waiting) = following.gate.waiting.last_mut() {
+            waiting.accept = accept;
+        } else {
+            let first = attempt::new(Revision::Commit(head.to_owned()), state.clock());
+            following.attempt = Some(Attempt { accept, ..first });
+        }
     })
+}
+
+/// Fails if the cluster cannot do what the pipeline of `git` asks for, or must not.
+pub(super) fn check_pipeline(
+    state: &State,
+    stack: &str,
+    git: &FollowedGit,
+) -> Result<(), ControlError> {
+    let (pipeline, data) = (&git.pipeline, git.pipeline.preview_data.as_str());
+    let sources = recipe::of(state, data).and_then(|own| SourceRecord::parse(&own.sources));
+    let environment = sources.and_then(|own| own.selection.environment);
+
+    let problem = if let Some(preview) = of(state, stack).and_then(|own| own.preview.as_ref()) {
+        format!(
+            "{stack} is a preview, whose settings are those of {}",
+            preview.project
+        )
+    } else if pipeline.needs_forge() && forge_of(state, &git.source).is_none() {
+        format!(
+            "the forge of {} is not connected: run shoal forge add",
+            git.source.server()
+        )
+    } else if pipeline.images_from == stack {
+        format!("{stack} cannot take its images from itself: name the project that tests them")
+    } else if !data.is_empty()
+        && matches!(environment.as_deref(), None | Some("production" | "prod"))
+    {
+        format!(
+            "previews cannot copy {data}, because a pull request could read its secrets. Name a project that is deployed with an environment other than production, such as staging"
+        )
+    } else {
+        return Ok(());
+    };
+    Err(ControlError::precondition(problem))
 }
 
 pub(super) fn unfollow(state: &State, stack: &str) -> Vec<Change> {
@@ -184,6 +238,22 @@ pub(super) fn sync(
         )));
     }
 
+    if consent.skips_checks {
+        let mut waiting = following.gate.waiting.iter();
+        let index = waiting.position(|own| own.commit.starts_with(&consent.revision));
+        let index = index.filter(|_| consent.revision.len() >= 7).ok_or_else(|| {
+            ControlError::precondition(format!(
+                "revision {} is not waiting for checks. See the one that is with: shoal project follow",
+                consent.revision
+            ))
+        })?;
+        return Ok(edit(state, stack, |own| {
+            gate::release(own, index, now);
+            // The repository may have given up its CI.
+            (own.gate.has_checks, own.gate.error) = (false, None);
+        }));
+    }
+
     let mut attempt = following.attempt.clone();
     if !consent.revision.is_empty() {
         attempt = Some(repetition(following, consent, now)?);
@@ -191,7 +261,11 @@ pub(super) fn sync(
         // This ends the backoff.
         (open.errors, open.error) = (0, String::new());
     }
-    Ok(edit(state, stack, |own| own.attempt = attempt))
+    Ok(edit(state, stack, |own| {
+        own.attempt = attempt;
+        // A check may have been run again.
+        own.gate.is_stale = !own.gate.waiting.is_empty();
+    }))
 }
 
 fn repetition(

@@ -1,6 +1,7 @@
 //! Automatic updates: projects that follow a Git repository or the tags of their images.
 //!
-//! 1. A poll stores the commit of the followed reference, if it has changed.
+//! 1. A poll stores the commit of the followed reference, if it has changed. If the project has a
+//!    `gate`, the commit waits there first.
 //! 2. The leader stores an attempt, and then runs `shoal deploy --yes` as a confined child.
 //! 3. The child's report replaces the attempt. A new leader repeats an attempt that is still there.
 //!
@@ -10,6 +11,7 @@
 //! next revision. If a server does not answer, the attempt is repeated with backoff.
 
 mod attempt;
+pub(crate) mod gate;
 mod manual;
 mod plan;
 mod requests;
@@ -28,4 +30,4 @@ pub use self::{
 };
 pub use super::following::all;
 pub(crate) use super::following::own_lease;
-pub use super::following::{is_followed, may_decide, of, pause_of};
+pub use super::following::{forge_of, forges, is_followed, may_decide, of, pause_of, previews};

@@ -12,7 +12,10 @@ use shoal_types::{
     unattended::{Job, Outcome, Report, caller_name},
 };
 
-use super::attempt::{self, MAX_QUIET_ERRORS, MAX_RUNS};
+use super::{
+    attempt::{self, MAX_QUIET_ERRORS, MAX_RUNS},
+    gate,
+};
 use crate::{
     projects::{
         deployments,
@@ -112,10 +115,14 @@ impl Planner {
             following.is_some()
         });
 
-        // The project that has waited longest goes first.
+        // Previews go last. Otherwise the project that has waited longest goes first.
         let mut records: Vec<_> = following::all(state).collect();
-        records.sort_by_cached_key(|&(stack, _)| {
-            (self.projects.get(stack).map(|own| own.ended_at), stack)
+        records.sort_by_cached_key(|&(stack, following)| {
+            (
+                following.preview.is_some(),
+                self.projects.get(stack).map(|own| own.ended_at),
+                stack,
+            )
         });
 
         self.ahead_since =
@@ -157,7 +164,7 @@ impl Planner {
 
         let mut used = vec![false; self.remotes.len()];
         let mut due = Vec::new();
-        for (_, git) in &active {
+        for ((_, following), git) in &active {
             let known = self
                 .remotes
                 .iter()
@@ -175,7 +182,14 @@ impl Planner {
             used[index] = true;
 
             let remote = &self.remotes[index];
-            let due_at = remote.polled_at.after(delay(git.interval, remote.errors));
+            // A new preview has no commit yet.
+            let is_new = following.newest().is_empty() && following.poll_error.is_none();
+            let interval = if is_new && remote.errors == 0 {
+                FollowedGit::MIN_INTERVAL
+            } else {
+                git.interval
+            };
+            let due_at = remote.polled_at.after(delay(interval, remote.errors));
             if !remote.is_polling && due_at <= now.steady {
                 due.push((remote.polled_at, index));
             }
@@ -192,8 +206,9 @@ impl Planner {
             let users = active
                 .iter()
                 .filter(|(_, git)| is_same_remote(git, &remote.git));
-            let heads =
-                users.map(|((stack, following), _)| ((*stack).to_owned(), following.head.clone()));
+            let heads = users.map(|((stack, following), _)| {
+                ((*stack).to_owned(), following.newest().to_owned())
+            });
             actions.push(Action::Poll(Box::new(Poll {
                 git: remote.git.clone(),
                 heads: heads.collect(),
@@ -232,7 +247,7 @@ impl Planner {
     ) -> Option<Action> {
         let is_removed = following.pause == Some(Pause::Removal)
             && state.services_in_stack(stack).next().is_none();
-        if is_removed || state.fork_of(stack).is_some() {
+        if is_removed || following::is_plain_fork(state, stack) {
             return Some(Action::Commit(Vec::from_iter(
                 state.edit_project(stack, |own| own.source = None),
             )));
@@ -318,7 +333,7 @@ fn next_run(state: &State, stack: &str, following: &Following, now: Timestamp) -
         .map(|git| git.grant.clone());
     Some(Run {
         started_at: now,
-        job: attempt::job(stack, following, &attempt)?,
+        job: attempt::job(state, stack, following, &attempt)?,
         grant: grant.or_else(|| following::grant(state, stack))?,
         git: git.filter(|_| matches!(attempt.revision, Revision::Commit(_))),
         attempt,
@@ -350,18 +365,22 @@ pub(super) fn store_poll(
     (stack, head): &(String, String),
     git: &FollowedGit,
     refs: &Result<Refs, GitError>,
+    now: Timestamp,
 ) -> Vec<Change> {
     edit(state, stack, |following| {
         // A slow poll must not replace the result of a later one.
         let current = following
             .git
             .as_ref()
-            .filter(|own| is_same_remote(own, git) && following.head == *head);
+            .filter(|own| is_same_remote(own, git) && following.newest() == head);
         let Some(current) = current else { return };
 
         let refs = refs.as_ref().map_err(Clone::clone);
         match refs.and_then(|refs| refs.commit(&current.source.reference)) {
-            Ok(commit) => (following.head, following.poll_error) = (commit, None),
+            Ok(commit) => {
+                gate::offer(following, &commit, following::is_gated(state, current), now);
+                following.poll_error = None;
+            }
             // Messages contain durations and ports, so storing each would write at every poll.
             Err(error) => {
                 following.poll_error.get_or_insert(error.message);
@@ -388,6 +407,14 @@ pub(super) fn store_report(
         report.error = entry.error.0;
     }
     variables::mask(state, stack, [&mut report.error, &mut report.output]);
+
+    // The gate may have been added during the run, and the newer commit has not passed it.
+    let git = of(state, stack).and_then(|own| own.git.as_ref());
+    if report.outcome == Outcome::Superseded
+        && git.is_some_and(|git| following::is_gated(state, git))
+    {
+        report.commit = None;
+    }
 
     // A node that was lost, returned or drained during the rehearsal is the likely cause. So is
     // the fault that has interrupted an earlier run, because nodes need time to reconnect.

@@ -75,7 +75,7 @@ impl Control {
 
         let mut job = Job {
             plan_only: true,
-            ..attempt::checkout_job(stack, git, Some(following))
+            ..attempt::checkout_job(&state, stack, git)
         };
         job.is_first |= crate::projects::following::pause_of(&state, following).is_some();
         Ok(run::deploy(self.follow_io()?, job, &git.grant, Some(git)).await)
@@ -150,7 +150,7 @@ impl Control {
             plan_only: true,
             expected: commit,
             is_first: true,
-            ..attempt::checkout_job(stack, git, of(&self.store.state(), stack))
+            ..attempt::checkout_job(&self.store.state(), stack, git)
         };
         Ok(run::deploy(self.follow_io()?, job, &git.grant, Some(git)).await)
     }
@@ -176,6 +176,7 @@ impl Control {
 
         commit(&self.store, &|state| {
             check_may_update(state, stack)?;
+            manual::check_pipeline(state, stack, git)?;
             Ok(manual::follow(state, stack, git, &head, consent))
         })
         .await
@@ -198,7 +199,7 @@ impl Control {
 
         // If an earlier poll ends meanwhile, it is unknown which of the two saw the newer commit.
         while let Some((git, head)) =
-            of(&state, stack).and_then(|own| Some((own.git.clone()?, own.head.clone())))
+            of(&state, stack).and_then(|own| Some((own.git.clone()?, own.newest().to_owned())))
         {
             let refs = self.follow_io()?.refs(&git.source, &git.credentials).await;
             let refs = refs.map_err(ControlError::precondition)?;
@@ -212,7 +213,7 @@ impl Control {
             run::record_poll(&self.store, &self.hub, &poll, &Ok(refs)).await?;
 
             state = self.store.state();
-            if of(&state, stack).is_some_and(|own| own.head == newest) {
+            if of(&state, stack).is_some_and(|own| own.newest() == newest) {
                 break;
             }
         }

@@ -186,7 +186,10 @@ pub(super) async fn record_poll(
     refs: &Result<Refs, GitError>,
 ) -> Result<(), ControlError> {
     for head in &poll.heads {
-        commit(store, &|state| Ok(store_poll(state, head, &poll.git, refs))).await?;
+        commit(store, &|state| {
+            Ok(store_poll(state, head, &poll.git, refs, clock::now()))
+        })
+        .await?;
     }
 
     if refs.is_ok() {

@@ -59,6 +59,7 @@ impl World {
             interval: Duration::from_secs(1),
             selection: Default::default(),
             stored: BTreeMap::new(),
+            pipeline: Default::default(),
         };
         self.apply(manual::follow(
             &self.state,
@@ -137,7 +138,13 @@ impl World {
         for poll in std::mem::take(&mut self.polls) {
             if poll.git.source.url == URL && self.planner.polled(&poll, refs.is_ok()) {
                 for head in &poll.heads {
-                    self.apply(store_poll(&self.state, head, &poll.git, &refs));
+                    self.apply(store_poll(
+                        &self.state,
+                        head,
+                        &poll.git,
+                        &refs,
+                        self.now().wall,
+                    ));
                 }
             }
         }

@@ -345,7 +345,7 @@ fn check_name(state: &State, request: &Request, now: Timestamp) -> Result<(), Co
         "services or networks have"
     } else if volumes.any(|own| own.starts_with(&prefix)) {
         "volumes have"
-    } else if crate::projects::following::of(state, name).is_some() {
+    } else if crate::projects::following::of(state, name).is_some_and(|own| own.preview.is_none()) {
         "a followed project has"
     } else if has_files {
         "variables, secrets or configs have"

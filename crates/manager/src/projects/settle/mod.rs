@@ -10,10 +10,8 @@
 //! leader simply starts it again. `run` and `abort` perform the IO, and `plan` is pure.
 
 mod abort;
-mod plan;
+pub(super) mod plan;
 mod run;
-#[cfg(test)]
-mod tests;
 
 pub use self::plan::is_pending;
 pub(crate) use self::run::run;

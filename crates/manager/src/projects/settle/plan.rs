@@ -19,9 +19,9 @@ use crate::{
 };
 
 /// How long a holder has to confirm a cancellation. It asks for one every second.
-pub(super) const ANSWER_TIME: Duration = Duration::from_secs(2);
+pub(crate) const ANSWER_TIME: Duration = Duration::from_secs(2);
 /// A client that waits for the lease gets it first, because its user has the better plan.
-pub(super) const PATIENCE: Duration = LeaseState::EXPIRY.saturating_add(Duration::from_secs(2));
+pub(crate) const PATIENCE: Duration = LeaseState::EXPIRY.saturating_add(Duration::from_secs(2));
 /// An undo may be the cause of its own interruptions.
 const MAX_RUNS: u32 = 5;
 /// Each job is a process, and most of them only wait.
@@ -102,7 +102,7 @@ pub(crate) fn cancel(
 }
 
 #[derive(Debug)]
-pub(super) enum Action {
+pub(crate) enum Action {
     /// Takes the lease from a holder that has not confirmed its cancellation.
     Revoke(Change),
     /// Runs the job, and then calls [`Planner::ended`].
@@ -131,14 +131,14 @@ struct Watched {
 /// Measures silence with this leader's monotonic clock. After an election, a client therefore has
 /// the whole time again to renew its lease.
 #[derive(Debug, Default)]
-pub(super) struct Planner(BTreeMap<String, Watched>);
+pub(crate) struct Planner(BTreeMap<String, Watched>);
 
 impl Planner {
-    pub(super) fn is_idle(&self) -> bool {
+    pub(crate) fn is_idle(&self) -> bool {
         self.0.is_empty()
     }
 
-    pub(super) fn decide(&mut self, state: &State, now: Timestamp) -> Vec<Action> {
+    pub(crate) fn decide(&mut self, state: &State, now: Timestamp) -> Vec<Action> {
         let mut actions = Vec::new();
         self.0.retain(|stack, watched| {
             let lease = deployments::lease_of(state, stack);
@@ -188,7 +188,7 @@ impl Planner {
     }
 
     /// Notes the end of the job of `stack`, and returns the change that records its decision.
-    pub(super) fn ended(
+    pub(crate) fn ended(
         &mut self,
         state: &State,
         stack: &str,

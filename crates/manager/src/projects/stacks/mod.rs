@@ -27,7 +27,7 @@ pub use self::{
 pub(crate) use self::{
     expiry::renew,
     forks::{abort_fork, fork_lifetime, record_fork, renew_fork},
-    removal::check_free,
+    removal::{check_free, start as start_removal},
     run::{AHEAD_LIMIT, has_node_ahead, run},
     separation::check_separation,
 };

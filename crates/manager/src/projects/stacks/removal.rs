@@ -116,7 +116,7 @@ pub(crate) fn check_free(state: &State, stack: &str) -> Result<(), ControlError>
 }
 
 /// Returns the command that starts a removal. For one in progress, it clears the nodes' errors.
-pub(super) fn start(state: &State, stack: &str, cause: Option<String>) -> Vec<Change> {
+pub(crate) fn start(state: &State, stack: &str, cause: Option<String>) -> Vec<Change> {
     if let Some((_, removal)) = in_progress(state, stack) {
         let mut removal = removal.clone();
         removal.pending.values_mut().for_each(String::clear);

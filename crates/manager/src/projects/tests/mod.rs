@@ -1,9 +1,11 @@
 //! The life cycle of a project: its table, its leases and its problems.
 
 mod databases;
+mod forges;
 mod holds;
 mod leases;
 mod migrate;
+mod settlement;
 mod table;
 
 use std::time::Duration;

@@ -75,8 +75,10 @@ pub(crate) async fn keys(
     Path(stack): Path<String>,
     Json(body): Json<wire::FollowRequest>,
 ) -> ApiResult<Json<wire::FollowKeys>> {
-    let (git, fingerprint) = settings(&backend.manager()?, &stack, body).await?;
+    let control = backend.manager()?;
+    let (git, fingerprint) = settings(&control, &stack, body).await?;
     Ok(Json(wire::FollowKeys {
+        forge: response::forge(&control.local_state(), &git),
         deploy_key: git
             .credentials
             .key
@@ -129,12 +131,18 @@ pub(crate) async fn sync(
     check_stack(&caller, "name", &stack)?;
     check_text("Revision", &body.revision)?;
     check_count("Accept", &body.accept)?;
-    if body.revision.is_empty() && (body.carry_data || body.no_rehearse || !body.accept.is_empty())
+    if body.revision.is_empty()
+        && (body.carry_data || body.no_rehearse || body.skip_checks || !body.accept.is_empty())
     {
         return Err(invalid(
             "Revision",
             "name the revision that your decision is about",
         ));
+    }
+
+    if body.skip_checks && (!caller.is_admin() || caller.followed().is_some()) {
+        let message = "access denied: skipping the checks of a commit requires the admin role";
+        return Err(ApiError::new(StatusCode::FORBIDDEN, message));
     }
 
     let control = backend.manager()?;
@@ -148,6 +156,7 @@ pub(crate) async fn sync(
         accept: body.accept,
         carry_data: body.carry_data,
         skips_rehearsal: body.no_rehearse,
+        skips_checks: body.skip_checks,
     };
     Box::pin(control.sync(&stack, &consent)).await?;
     requested(&control, &caller, &stack, has_decided).await

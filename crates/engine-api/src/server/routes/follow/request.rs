@@ -10,7 +10,7 @@ use shoal_manager::{
 use shoal_types::{
     forge_url,
     git::{DeployKey, GitCredentials, GitLogin, GitSource, Transport},
-    object::{AccessRole, FollowedGit, Grant, Sensitive},
+    object::{AccessRole, FollowedGit, Grant, Pipeline, Sensitive},
     selection::{Attributes, Selection, SourceRecord, StoredFile},
     spec::check_stack_name,
 };
@@ -98,6 +98,7 @@ pub(super) async fn settings(
         source,
         grant,
         interval,
+        pipeline: pipeline(&state, stack, body.pipeline)?,
         stored: stored_files(&state, stack, body.stored)?,
         selection: Selection {
             files: body.files,
@@ -122,6 +123,47 @@ pub(super) async fn settings(
 
     let fingerprint = Box::pin(control.complete_credentials(stack, &mut git)).await?;
     Ok((git, fingerprint))
+}
+
+/// A client that knows nothing of these settings must not remove a gate.
+fn pipeline(state: &State, stack: &str, given: Option<wire::Pipeline>) -> ApiResult<Pipeline> {
+    let Some(given) = given else {
+        let git = follow::of(state, stack).and_then(|own| own.git.as_ref());
+        return Ok(git.map(|git| git.pipeline.clone()).unwrap_or_default());
+    };
+
+    check_count("Pipeline.WaitFor", &given.wait_for)?;
+    for name in &given.wait_for {
+        check_text("Pipeline.WaitFor", name)?;
+        if given.ignore_checks
+            || name.is_empty()
+            || name.starts_with(shoal_types::forge::STATUS_PREFIX)
+        {
+            return Err(invalid(
+                "Pipeline.WaitFor",
+                "name a check of your CI, and do not also ignore the checks",
+            ));
+        }
+    }
+    for (field, name) in [
+        ("Pipeline.From", &given.from),
+        ("Pipeline.PreviewData", &given.preview_data),
+    ] {
+        if !name.is_empty() {
+            check_stack_name(name).map_err(|error| invalid(field, error))?;
+        }
+    }
+    if !given.previews && !given.preview_data.is_empty() {
+        return Err(invalid("Pipeline.PreviewData", "turn previews on too"));
+    }
+
+    Ok(Pipeline {
+        wait_for: given.wait_for,
+        ignores_checks: given.ignore_checks,
+        images_from: given.from,
+        has_previews: given.previews,
+        preview_data: given.preview_data,
+    })
 }
 
 /// Returns the project's stored files after the `changes`.

@@ -49,12 +49,18 @@ pub(super) async fn show(control: &Control, stack: &str) -> ApiResult<wire::Foll
         reason: reason.to_owned(),
         git: git.map(show_settings),
         deploy_key: key.map(|key| key.public.clone()).unwrap_or_default(),
-        head: following.head.clone(),
+        head: following.newest().to_owned(),
+        forge: git.map(|git| forge(&state, git)).unwrap_or_default(),
+        forge_error: following.forge_error.clone().unwrap_or_default(),
+        previews: follow::previews(&state, stack)
+            .map(|(name, _)| name.to_owned())
+            .collect(),
         output: control.follow_output(stack),
         checked_at: wire::Time(git.and_then(|_| control.follow_checked_at(stack))),
         pending: pending
             .as_ref()
             .map(|own| short_id(&own.revision))
+            .or_else(|| Some(format!("{:.7}", following.gate.waiting.last()?.commit)))
             .unwrap_or_default(),
         last_commit: following.last_commit.as_ref().map(show_result),
         last_images: following.last_images.as_ref().map(show_result),
@@ -76,20 +82,58 @@ fn phase<'a>(
     let error = following
         .poll_error
         .as_ref()
+        .or_else(|| {
+            following
+                .gate
+                .error
+                .as_ref()
+                .filter(|_| !following.gate.is_stale)
+        })
         .or(following.images.error.as_ref());
     let failure = follow::results(following).find(|tried| !follow::is_success(tried));
     match (pending, error, failure.map(|tried| tried.report.outcome)) {
         (Some(attempt), ..) if attempt.errors > 0 => (FollowPhase::Retrying, &attempt.error),
         (Some(_), ..) => (FollowPhase::Deploying, ""),
         (None, Some(error), _) => (FollowPhase::Unreachable, error),
+        (None, None, _) if let Some(own) = following.gate.waiting.last() => {
+            let is_blocked = own.is_blocked && !following.gate.is_stale;
+            (
+                if is_blocked {
+                    FollowPhase::Blocked
+                } else {
+                    FollowPhase::Checking
+                },
+                &own.reason,
+            )
+        }
+        (None, None, _) if following.git.is_some() && following.head.is_empty() => (
+            FollowPhase::Checking,
+            "the repository has not been polled yet",
+        ),
         (None, None, Some(Outcome::Hazard)) => (FollowPhase::Waiting, ""),
         (None, None, Some(_)) => (FollowPhase::Failed, ""),
         (None, None, None) => (FollowPhase::Current, ""),
     }
 }
 
+/// Returns the address of the connected forge that has the repository, or an empty text.
+pub(super) fn forge(state: &State, git: &FollowedGit) -> String {
+    let found = follow::forge_of(state, &git.source);
+    found
+        .map(|(forge, _)| forge.url.clone())
+        .unwrap_or_default()
+}
+
 fn show_settings(git: &FollowedGit) -> wire::FollowRequest {
+    let pipeline = git.pipeline.clone();
     wire::FollowRequest {
+        pipeline: Some(wire::Pipeline {
+            wait_for: pipeline.wait_for,
+            ignore_checks: pipeline.ignores_checks,
+            from: pipeline.images_from,
+            previews: pipeline.has_previews,
+            preview_data: pipeline.preview_data,
+        }),
         source: git.source.familiar().to_string(),
         interval: i64::try_from(git.interval.as_nanos()).unwrap_or(i64::MAX),
         allow: git.grant.allow.iter().map(ToString::to_string).collect(),

@@ -118,12 +118,15 @@ async fn watch(cx: &Context, stack: &Stack<'_>, job: &Abandoned) -> Result<Optio
                 return Ok(Some(None));
             }
 
-            // A service that the deployment has not touched lacks its task for another reason.
+            let is_changed =
+                |loss: &LostFact| running.changed().any(|new| new.spec.name == loss.service);
             let mut losses = cx.check_stack(stack.0, &request).await?.losses;
-            losses.retain(|own| {
-                own.kind != LossKind::Task
-                    || running.changed().any(|new| new.spec.name == own.service)
-            });
+            // A service that the deployment has not touched lacks its task for another reason.
+            losses.retain(|own| own.kind != LossKind::Task || is_changed(own));
+            // Nor is such a service still starting if its page hangs during a migration.
+            for own in losses.iter_mut().filter(|own| own.kind == LossKind::Page) {
+                own.is_pending &= is_changed(own) || running.work() != Work::Migration;
+            }
             let is_decided = evidence.add(losses, false);
             if let Some(first) = evidence.lost.first() {
                 return damage(evidence::line(first), evidence.lost.clone());

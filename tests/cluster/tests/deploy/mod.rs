@@ -167,8 +167,8 @@ fn a_stack_stays_locked_until_its_deployment_ends() {
     wait_for("the step", || project.log(), |log| log == "step\n");
     refused(&project.try_deploy("--yes"), "ci is deploying app now");
 
-    cluster_tests::send(first.id(), nix::sys::signal::Signal::SIGINT);
-    assert_eq!(first.wait().unwrap().code(), Some(130));
+    cluster_tests::send(first.id(), nix::sys::signal::Signal::SIGTERM);
+    assert_eq!(first.wait().unwrap().code(), Some(143));
     project.write("go", "");
     project.deploy("--yes");
     let log = wait_for("both tasks", || project.log(), |log| log.contains("b-1"));

@@ -4,6 +4,7 @@ mod checkouts;
 mod checkouts_slow;
 pub(crate) mod checks;
 mod confinement;
+mod control;
 mod daily;
 mod daily_slow;
 mod digests;

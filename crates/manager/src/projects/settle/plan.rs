@@ -209,7 +209,7 @@ impl Planner {
             lease.filter(|_| !matches!(outcome, Outcome::Transient | Outcome::Interrupted))?;
         let mut settled = lease.clone();
         settled.extensions.settlement.as_mut()?.is_settled = true;
-        Some(Change::update_named(lease.meta.version, settled.into()))
+        Some(deployments::set_renewal(&settled, None))
     }
 }
 

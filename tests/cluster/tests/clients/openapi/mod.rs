@@ -129,6 +129,7 @@ fn deployments(host: &Host, api: &mut Client<'_>) {
 
     let created = api.send_json("createLease", &[], json!({"Name": "shop"}));
     let lease = ("id", created["ID"].as_str().unwrap());
+    api.send_json("abortTasks", &[("name", "shop")], json!({}));
     api.call("renewLease", &[lease]);
     assert!(api.call("listDeployments", &[STACK])["Lease"].is_object());
     let held = [WEB, ("X-Shoal-Lease", lease.1)];
@@ -138,6 +139,25 @@ fn deployments(host: &Host, api: &mut Client<'_>) {
 
     let outcome = json!({"Outcome": "deployed", "Services": ["shop_web"]});
     api.send_json("releaseLease", &[lease], outcome);
+    let name = [("name", "shop")];
+    let refusal = api.attempt("cancelDeployment", &name, b"{}").unwrap_err();
+    assert!(
+        refusal.to_string().contains("no deployment is changing"),
+        "{refusal}"
+    );
+
+    let file = host.path("promoted.yaml");
+    std::fs::write(
+        &file,
+        "services: {web: {image: shoal/hello, deploy: {replicas: 0}}}",
+    )
+    .unwrap();
+    host.shoal(&["deploy", "--yes", "-p", "promoted", "-f", &file]);
+    assert_eq!(
+        api.call("inspectPromotion", &[("name", "promoted")])["number"],
+        1
+    );
+    host.shoal(&["stack", "rm", "promoted"]);
 
     for id in ["checkVariables", "updateVariables"] {
         let change = json!({"Spec": {"Name": "A", "Plain": true}, "Value": "1"});
@@ -244,6 +264,17 @@ fn following(host: &Host, api: &mut Client<'_>) {
     api.call("planSync", &name);
     api.call("getFollowStatus", &name);
     api.call("unfollowRepository", &name);
+
+    // This server is no forge.
+    let url = format!(
+        "http://127.0.0.1:{}",
+        Webhook::start(host.network()).unwrap().port()
+    );
+    let forge = json!({"URL": url, "Token": "token", "Insecure": true}).to_string();
+    api.attempt("addForge", &[], forge.as_bytes()).unwrap_err();
+    assert_eq!(api.call("listForges", &[]), json!([]));
+    api.attempt("removeForge", &[("url", &url)], b"")
+        .unwrap_err();
 
     let login = [
         name[0],

@@ -34,7 +34,7 @@ pub(super) fn sections() -> Vec<Section> {
         },
         Section {
             title: "Automatic updates",
-            guides: "See [following Git](follow.md).",
+            guides: "See [following Git](updates.md#follow-the-repository).",
             operations: following(),
         },
         Section {

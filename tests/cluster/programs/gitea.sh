@@ -1,6 +1,6 @@
 #!/bin/sh
 # Runs Gitea in the working directory, with HTTP on port 3000, SSH on port 2222 and the user team.
-# $1 is the tests' cache.
+# $1 is the tests' cache, and $USERS names further users.
 set -eu
 install "$1/gitea/bin/gitea" gitea
 cat >app.ini <<END
@@ -24,5 +24,7 @@ chown -R nobody .
 
 set -- setpriv --reuid nobody --regid nogroup --clear-groups env HOME="$PWD" USER=nobody "$PWD/gitea" --config "$PWD/app.ini"
 "$@" migrate >/dev/null
-"$@" admin user create --username team --password password1 --email team@example.com --must-change-password=false
+for user in team ${USERS:-}; do
+    "$@" admin user create --username "$user" --password password1 --email "$user@example.com" --must-change-password=false
+done
 exec "$@" web

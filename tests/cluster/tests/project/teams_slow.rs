@@ -1,14 +1,9 @@
 //! Following with Gitea, a private registry and a database that another project owns.
 
-use std::{
-    fs,
-    process::{Child, Command},
-    thread::sleep,
-    time::Duration,
-};
+use std::{fs, thread::sleep, time::Duration};
 
 use cluster_tests::{
-    Cluster, GitServer, Host, Registry, cache, debian_tar,
+    Cluster, Host, Registry, debian_tar,
     line::{contains_all, shoal, try_shoal},
     wait_for, wait_up_to,
 };
@@ -16,28 +11,13 @@ use cluster_tests::{
 use super::{
     checkouts::{QUICK, SYNC, fails_with, start},
     follow::status,
+    gitea::{Gitea, PROGRAMS, Server},
 };
 
-const PROGRAMS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/programs");
 const TIMEOUT: Duration = Duration::from_mins(4);
 
-/// A server that ends with the test.
-struct Server(Child);
-
-impl Server {
-    fn start(command: &mut Command) -> Self {
-        Self(command.spawn().unwrap())
-    }
-}
-
-impl Drop for Server {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
-
-fn wait_live(host: &Host, commit: &str) {
+#[track_caller]
+pub(super) fn wait_live(host: &Host, commit: &str) {
     wait_up_to(
         TIMEOUT,
         commit,
@@ -54,38 +34,15 @@ fn the_right_release_goes_live_without_a_manual_step() {
     });
     cluster.keep_default_bridges();
     cluster.form(3);
-    let (address, host, home) = (
-        cluster.addr(0),
-        cluster.host(0),
-        tempfile::tempdir().unwrap(),
-    );
+    let (address, host) = (cluster.addr(0), cluster.host(0));
     let (registry, limit) = (Registry::start(host, true), host.path("limit"));
     let _front = Server::start(
         host.in_network("python3")
             .args([&format!("{PROGRAMS}/rate_limit.py"), &limit]),
     );
-    let _gitea = Server::start(
-        host.in_network("sh")
-            .arg(format!("{PROGRAMS}/gitea.sh"))
-            .arg(cache().unwrap())
-            .current_dir(home.path()),
-    );
-
-    // Only its working copy is used.
-    let git = GitServer::start(host.network(), "127.0.0.1");
-    let web = "http://team:password1@127.0.0.1:3000";
-    let create = format!("curl -f {web}/api/v1/user/repos -d name=shop -d private=true");
-    wait_for(
-        "Gitea",
-        || git.shell(host, &create),
-        |output| output.status.success(),
-    );
-    git.git(&[
-        "config",
-        "remote.origin.url",
-        &format!("ssh://git@{address}:2222/team/shop.git"),
-    ]);
-    let release = |host: &Host, tag: u32, migration: &str| {
+    let gitea = Gitea::start(host.network(), &address.to_string(), "");
+    let (git, web) = (&gitea.git, "http://team:password1@127.0.0.1:3000");
+    let release = |tag: u32, migration: &str| {
         git.write(
             "Dockerfile",
             &format!("FROM {address}:5001/base:{tag}\nRUN cat /proc/uptime >/built"),
@@ -95,17 +52,14 @@ fn the_right_release_goes_live_without_a_manual_step() {
   web: {{image: '{address}:5001/web:{tag}', {QUICK}}}
   api: {{build: ., {QUICK}, volumes: ['data:/data'], pre_start: [{{command: [sh, -ec, '{migration}']}}]}}"
         ));
-        let commit = git.push("Release");
-        git.shell(host, &format!("git push {web}/team/shop.git HEAD"))
-            .success("push");
-        commit
+        gitea.push("Release")
     };
     for tag in ["1", "2", "3", "4", "5"] {
         registry.push("base", tag);
         registry.push("web", &tag.replace('2', "1"));
     }
 
-    release(host, 1, "echo 1 >/data/rows");
+    release(1, "echo 1 >/data/rows");
     let first = git.shell(host, &format!("shoal login -u diver -p 'open sesame' {address}:5001; shoal deploy --safe --with-registry-auth; shoal project follow --yes --interval 2s"));
     let key = first
         .stdout
@@ -116,14 +70,14 @@ fn the_right_release_goes_live_without_a_manual_step() {
     git.shell(host, &format!("curl -f {web}/api/v1/repos/team/shop/keys --json '{{\"title\": \"shoal\", \"read_only\": true, \"key\": \"{key}\"}}'; {command}")).success("follow");
 
     // The image arrives a minute after its commit.
-    let commit = release(host, 2, "true");
+    let commit = release(2, "true");
     sleep(Duration::from_mins(1));
     contains_all(&try_shoal(host, "status").stdout, &["it gets no updates"]);
     registry.push("web", "2");
     wait_live(host, &commit);
 
     fs::write(&limit, "").unwrap();
-    let commit = release(host, 3, "true");
+    let commit = release(3, "true");
     wait_up_to(
         TIMEOUT,
         "the rate limit",
@@ -141,9 +95,9 @@ fn the_right_release_goes_live_without_a_manual_step() {
                 .any(|name| name.contains("pre-start") && name.contains("TRY") == is_copy)
         });
     };
-    release(host, 3, "rm /data/rows; sleep 600");
+    release(3, "rm /data/rows; sleep 600");
     wait_for_job(host, true);
-    wait_live(host, &release(host, 3, "true"));
+    wait_live(host, &release(3, "true"));
 
     // The leader changes before a build, and then during a migration that cannot run twice.
     for (tag, migration) in [
@@ -152,7 +106,7 @@ fn the_right_release_goes_live_without_a_manual_step() {
     ] {
         let leader = cluster.leader(0);
         let other = (leader + 1) % 3;
-        let early = (tag == 5).then(|| release(cluster.host(0), tag, migration));
+        let early = (tag == 5).then(|| release(tag, migration));
         if early.is_some() {
             wait_for_job(cluster.host(other), false);
         }
@@ -161,7 +115,7 @@ fn the_right_release_goes_live_without_a_manual_step() {
         cluster.host_mut(leader).start();
         wait_live(
             cluster.host(other),
-            &early.unwrap_or_else(|| release(cluster.host(0), tag, migration)),
+            &early.unwrap_or_else(|| release(tag, migration)),
         );
     }
 

@@ -102,6 +102,8 @@ object! {
         forge_error: String = "ForgeError" omitempty;
         /// The names of the previews of pull requests.
         previews: Vec<String> = "Previews" omitempty;
+        /// The project whose pull request this project is the preview of.
+        preview_of: String = "PreviewOf" omitempty;
         /// The current leader's last successful poll.
         checked_at: Time = "CheckedAt" omitempty;
         /// The revision that is queued or being deployed.

@@ -138,15 +138,19 @@ fn a_withdrawn_commit_is_not_deployed_when_its_check_passes() {
 
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
-fn the_failed_check_of_a_withdrawn_commit_does_not_block_its_replacement() {
+fn amending_a_commit_does_not_clear_its_failed_check() {
     let (host, gitea) = &start("");
     let withdrawn = release(gitea, "2");
     gitea.check(&withdrawn, "migrations", "failure");
     wait_held(host, &withdrawn, "migrations has failed");
 
-    // CI selects its checks by the changed paths, so the replacement has another one.
-    gitea.git.git(&["reset", "--hard", "HEAD^"]);
-    gitea.check(&release(gitea, "3"), "test", "success");
+    // CI selects its checks by the paths that differ between the two pushes.
+    gitea.git.git(&["reset", "--soft", "HEAD^"]);
+    let amended = release(gitea, "3");
+    gitea.check(&amended, "test", "success");
+    wait_held(host, &amended, "migrations has failed for the earlier");
+
+    gitea.check(&amended, "migrations", "success");
     shoal(host, SYNC);
     assert_live(host, "3");
 }
@@ -337,6 +341,18 @@ fn a_preview_gets_neither_productions_data_nor_its_stored_files_or_access() {
         checkouts::fails_with(&sync, &[error]);
     }
     assert!(!shoal(host, "service ls").contains("shop-pr"));
+
+    for (command, error) in [
+        ("sync", "A preview gets no exceptions"),
+        (
+            "follow -y --allow cap=NET_ADMIN",
+            "settings are those of shop",
+        ),
+        ("unfollow", "--previews=false"),
+    ] {
+        let output = try_shoal(host, &format!("project -p shop-pr-3 {command}"));
+        checkouts::fails_with(&output, &[error]);
+    }
 }
 
 #[test]

@@ -305,6 +305,12 @@ fn flags<'a>(flag: &str, values: impl IntoIterator<Item = &'a String>) -> String
 pub(super) async fn unfollow(project: &Project<'_>) -> Result {
     let (api, name) = (&project.session.api, &project.name);
     let before = status(project).await?;
+    if !before.preview_of.is_empty() {
+        return Err(CliError::message(format!(
+            "{name} is the preview of a pull request. Close that, or run: shoal project -p {} follow --previews=false",
+            before.preview_of
+        )));
+    }
     api.unfollow(name).await?;
 
     let images = format!(

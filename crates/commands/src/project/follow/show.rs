@@ -92,7 +92,7 @@ pub(in crate::project) fn after_history(name: &str, status: &FollowStatus) -> Re
         for hazard in result.hazards.values() {
             output::line(format!("Hazard: {}", printable::one_line(hazard)))?;
         }
-        output::line(printable::lines(&sync::advice(name, result)))?;
+        output::line(printable::lines(&sync::advice(name, status, result)))?;
     }
     Ok(())
 }

@@ -173,7 +173,7 @@ pub(super) async fn finish(
 
         let decision = if asks { ask(&result)? } else { None };
         let Some(request) = decision else {
-            return Err(CliError::Message(advice(name, &result)));
+            return Err(CliError::Message(advice(name, &now, &result)));
         };
         now = project.session.api.sync_project(name, &request).await?;
     }
@@ -205,7 +205,7 @@ fn ask(result: &UpdateResult) -> Result<Option<SyncRequest>> {
     Ok(Some(request))
 }
 
-pub(super) fn advice(name: &str, result: &UpdateResult) -> String {
+pub(super) fn advice(name: &str, status: &FollowStatus, result: &UpdateResult) -> String {
     let revision = &result.revision;
     let command = format!("shoal project -p {name} sync --revision {revision}");
     let mut lines = vec![if result.images.is_empty() {
@@ -217,9 +217,12 @@ pub(super) fn advice(name: &str, result: &UpdateResult) -> String {
     }];
 
     if let Some(needs) = needs(result) {
-        lines.push(format!(
-            "{needs}\nTo grant that, pass it to shoal project -p {name} follow"
-        ));
+        lines.push(needs);
+        lines.push(if status.preview_of.is_empty() {
+            format!("To grant that, pass it to shoal project -p {name} follow")
+        } else {
+            "A preview gets no exceptions: leave that out of the environment preview".to_owned()
+        });
     } else if result.outcome == UpdateOutcome::Hazard {
         let accept = flags("--accept", result.hazards.keys());
         lines.extend(
@@ -255,7 +258,8 @@ mod tests {
                 ..UpdateResult::default()
             };
             result.hazards.insert(id.to_owned(), String::new());
-            assert_eq!(advice("s", &result).contains("--carry-data"), expected);
+            let advice = advice("s", &FollowStatus::default(), &result);
+            assert_eq!(advice.contains("--carry-data"), expected);
         }
     }
 }

@@ -178,12 +178,7 @@ pub(super) fn check_pipeline(
     let sources = recipe::of(state, data).and_then(|own| SourceRecord::parse(&own.sources));
     let environment = sources.and_then(|own| own.selection.environment);
 
-    let problem = if let Some(preview) = of(state, stack).and_then(|own| own.preview.as_ref()) {
-        format!(
-            "{stack} is a preview, whose settings are those of {}",
-            preview.project
-        )
-    } else if pipeline.needs_forge() && forge_of(state, &git.source).is_none() {
+    let problem = if pipeline.needs_forge() && forge_of(state, &git.source).is_none() {
         format!(
             "the forge of {} is not connected: run shoal forge add",
             git.source.server()
@@ -249,8 +244,7 @@ pub(super) fn sync(
         })?;
         return Ok(edit(state, stack, |own| {
             gate::release(own, index, now);
-            // The repository may have given up its CI.
-            (own.gate.has_checks, own.gate.error) = (false, None);
+            own.gate.error = None;
         }));
     }
 

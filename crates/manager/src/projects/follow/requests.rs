@@ -89,6 +89,12 @@ impl Control {
     ) -> Result<String, ControlError> {
         let state = self.state().await?;
         check_may_update(&state, stack)?;
+        if let Some(preview) = of(&state, stack).and_then(|own| own.preview.as_ref()) {
+            return Err(ControlError::precondition(format!(
+                "{stack} is a preview, whose settings are those of {}",
+                preview.project
+            )));
+        }
         if of(&state, stack).is_none() && all(&state).count() >= MAX_RECORDS {
             return Err(ControlError::precondition(format!(
                 "{MAX_RECORDS} projects get automatic updates, which is the limit: unfollow some"

@@ -55,6 +55,9 @@ pub(super) async fn show(control: &Control, stack: &str) -> ApiResult<wire::Foll
         previews: follow::previews(&state, stack)
             .map(|(name, _)| name.to_owned())
             .collect(),
+        preview_of: (following.preview.as_ref())
+            .map(|own| own.project.clone())
+            .unwrap_or_default(),
         output: control.follow_output(stack),
         checked_at: wire::Time(git.and_then(|_| control.follow_checked_at(stack))),
         pending: pending

@@ -181,7 +181,8 @@ fn of_named(checks: &[Check], names: &[String]) -> Option<Hold> {
 }
 
 /// A commit contains the changes before it, but may not run their checks, because CI selects
-/// those by the changed paths. Each must pass on its own commit or on a later one.
+/// those by the changed paths. Each must pass on its own commit or on a later one. That also holds
+/// after a force-push, because an amended commit has the same changes.
 fn inherited(waiting: &[Waiting], all: &Checks) -> Option<Hold> {
     let checks = |own: &Waiting| all.get(&own.commit).into_iter().flatten();
     waiting.iter().enumerate().find_map(|(index, earlier)| {

@@ -111,7 +111,11 @@ async fn jobs_of_two_workflows_can_have_the_same_name() {
             check_run(2, "test", "success"),
         ],
     );
-    assert_checks(&fake.await.forge, &[("test", Passed), ("test", Failed)]).await;
+    assert_checks(
+        &fake.await.forge,
+        &[("flow2", Passed), ("test", Passed), ("test", Failed)],
+    )
+    .await;
 }
 
 #[tokio::test]
@@ -124,7 +128,7 @@ async fn only_the_run_of_a_workflow_that_started_last_counts() {
         ],
     );
     let fake = fake.await;
-    assert_checks(&fake.forge, &[("test", Passed)]).await;
+    assert_checks(&fake.forge, &[("flow1", Passed), ("test", Passed)]).await;
 
     let mut rerun = run(1, 1, "in_progress");
     rerun["run_started_at"] = json!("2026-01-01T11:00:00Z");
@@ -150,7 +154,11 @@ async fn a_skipped_run_or_another_event_does_not_hide_a_failure() {
             check_run(1, "test", "failure"),
         ],
     );
-    assert_checks(&fake.await.forge, &[("test", Passed), ("test", Failed)]).await;
+    assert_checks(
+        &fake.await.forge,
+        &[("flow1", Passed), ("test", Passed), ("test", Failed)],
+    )
+    .await;
 }
 
 #[tokio::test]
@@ -186,7 +194,7 @@ async fn a_fine_grained_token_asks_for_check_runs_only_once() {
 
     fake.put(RUNS, list("workflow_runs", vec![run(2, 1, "success")]));
     fake.put(&jobs, list("jobs", vec![job("test", "success")]));
-    assert_checks(&fake.forge, &[("test", Passed)]).await;
+    assert_checks(&fake.forge, &[("flow1", Passed), ("test", Passed)]).await;
     assert_eq!(fake.count(|request| request.path == CHECK_RUNS), 1);
 }
 
@@ -337,7 +345,7 @@ async fn an_hour_of_unchanged_polls_of_100_repositories_counts_at_most_500_reque
     for _ in 0..60 {
         for name in &names {
             assert_eq!(fake.forge.pull_requests(name).await.unwrap().len(), 1);
-            assert_eq!(fake.forge.checks(name, COMMIT).await.unwrap().len(), 1);
+            assert_eq!(fake.forge.checks(name, COMMIT).await.unwrap().len(), 2);
         }
     }
     let counted = fake.count(|request| request.status != 304);

@@ -159,6 +159,7 @@ fn sample(text: &str) -> Data {
         overview,
         details: Details {
             deployments: Some(Ok(wire::DeploymentHistory {
+                active: None,
                 entries: vec![entry],
                 is_partial: false,
                 modified: vec![text()],
@@ -290,6 +291,7 @@ fn hostile_text_stays_text_and_nothing_is_inline() {
     let text = || HOSTILE.to_owned();
     let reply = Reply {
         keys: wire::FollowKeys {
+            forge: String::new(),
             deploy_key: text(),
             host_key: text(),
             fingerprint: text(),

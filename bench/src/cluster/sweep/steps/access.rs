@@ -60,5 +60,6 @@ pub(super) fn router_and_alerts() -> Vec<Step> {
         on_alert("alert ls", ""),
         on_alert("alert test", "a"),
         on_alert("alert rm", "a").after(""),
+        command("forge ls", ""),
     ]
 }

@@ -12,11 +12,14 @@ mod services;
 use super::step::Step;
 
 const NEEDS_SERVER: &str = "installs a system service on another server";
+const NEEDS_FORGE: &str = "needs a forge that accepts a token";
 const NEEDS_PLUGIN: &str = "needs the program of a real volume plugin";
 const NEEDS_PROVIDER: &str = "needs an OpenID Connect provider";
 
 /// The commands without a step, each with the reason.
 pub(super) const OMITTED: &[(&str, &str)] = &[
+    ("forge add", NEEDS_FORGE),
+    ("forge rm", NEEDS_FORGE),
     (
         "migrate",
         "needs a Docker host; the case `migrate` measures it",

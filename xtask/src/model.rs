@@ -73,6 +73,8 @@ const RULES: &[Rule] = &[
             "commands/src/remote/ssh.rs",
             "network/src/host/firewalld.rs",
             "daemon/src/panics.rs",
+            // Those of forges.
+            "forge/src/",
             // These look for an ID or a character, not for a wording.
             "commands/src/suggest.rs",
             "engine-api/src/server/routes/maintenance.rs",

@@ -19,6 +19,7 @@ const OTHER_EPOCHS: &[(&str, &str)] = &[
     ("", "stack.epoch"),
     ("manager/src/projects/follow/manual.rs", "following.epoch"),
     ("manager/src/projects/follow/plan.rs", "own.epoch"),
+    ("manager/src/projects/settle/plan.rs", "own.epoch"),
     ("manager/src/recovery/import.rs", "source.epoch"),
     ("manager/src/projects/stack_record.rs", "own.epoch"),
     ("manager/src/projects/stacks/run.rs", "own.epoch"),

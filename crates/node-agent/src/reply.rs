@@ -108,7 +108,7 @@ async fn respond(
 ) -> Result<(), ReplyError> {
     let engine = &context.engine;
     match open {
-        Open::Logs { task, options } => send_logs(engine, stream, task, options).await?,
+        Open::Logs { task, options } => send_logs(context, stream, task, options).await?,
         Open::SearchLogs(query) => Box::pin(search_logs(engine, stream, *query)).await?,
         Open::Image { image } => {
             images
@@ -212,13 +212,13 @@ async fn search_logs(
 }
 
 async fn send_logs(
-    engine: &Engine,
+    context: &WorkerContext,
     stream: Stream,
     task: TaskId,
     options: wire::LogOptions,
 ) -> Result<(), ReplyError> {
     let (mut to_manager, mut from_manager) = session::open::<LogFrame, LogFrame, _>(stream);
-    let container = task.container();
+    let (engine, container) = (&context.engine, task.container());
     let failed = |error: &dyn std::error::Error| LogFrame::Failed {
         reason: error_chain(error),
     };
@@ -253,5 +253,39 @@ async fn send_logs(
             }
         }
     }
+
+    for record in unfinished_lines(context, task, options) {
+        to_manager.send(&record).await?;
+    }
     Ok(to_manager.close().await?)
+}
+
+/// Returns the lines that a task of a project has begun. A migration often names its next step
+/// without a line break, and then waits for a lock.
+fn unfinished_lines(
+    context: &WorkerContext,
+    task: TaskId,
+    options: wire::LogOptions,
+) -> Vec<LogFrame> {
+    let set = context.assignments.borrow().clone().unwrap_or_default();
+    let is_of_project = (set.tasks.iter()).any(|own| own.id == task && own.extensions.compose);
+    if !is_of_project || options.follow || options.until.is_some() || options.tail == Some(0) {
+        return Vec::new();
+    }
+
+    let streams = [
+        (Output::Stdout, options.stdout),
+        (Output::Stderr, options.stderr),
+    ];
+    let wanted = streams.into_iter().filter(|(_, is_wanted)| *is_wanted);
+    let records = wanted.filter_map(|(stream, _)| {
+        let runtime = context.engine.runtime();
+        let bytes = runtime.unfinished_line(task.container().as_str(), stream);
+        (!bytes.is_empty()).then(|| LogFrame::Record {
+            at: shoal_engine::clock::now(),
+            stderr: stream == Output::Stderr,
+            bytes,
+        })
+    });
+    records.collect()
 }

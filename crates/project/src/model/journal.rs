@@ -71,6 +71,11 @@ impl Mask {
         Self::new(variables.chain(&secrets).map(String::as_str))
     }
 
+    /// For a client that has no plan. It hides the values that its role may read in `services`.
+    pub(crate) fn of_services(services: &[Service]) -> Self {
+        Self::of(&Plan::default(), services)
+    }
+
     fn new<'a>(variables: impl Iterator<Item = &'a str>) -> Self {
         // Short values, such as `1` or `postgres`, also occur in unrelated text.
         let is_hidden = |(name, value): &(&str, &str)| {

@@ -13,7 +13,7 @@ use shoal_types::unattended::settler_name;
 
 use crate::{
     error::{Error, Result},
-    model::{event::Channel, existing::Snapshot, stack::Stack},
+    model::{event::Channel, existing::Snapshot, journal::Mask, stack::Stack},
     plan::running::Running,
     run::{context::Context, retry::retry, survey::snapshot, tails::Tails, wait::Wait},
     text::printable,
@@ -147,7 +147,7 @@ async fn follow(
                 for task in running.new_tasks(service) {
                     if let Some(text) = tails.next(cx, &service.spec.name, task).await {
                         board.clear();
-                        cx.line(text)?;
+                        cx.line(Mask::of_services(&now.services).text(&text))?;
                     }
                 }
             }
@@ -205,6 +205,7 @@ pub async fn output(
     let mut outputs = Vec::new();
     for (service, task) in newest {
         let output = Tails::default().lines(api, &service, task).await.join("\n");
+        let output = Mask::of_services(&now.services).text(&output);
         outputs.push(MigrationOutput { service, output });
     }
     Ok(outputs)

@@ -35,6 +35,9 @@ struct Cursor {
     /// The number of lines with that time that have been read.
     count: usize,
     is_complete: bool,
+    /// The lines without an end that the last read has found, and those that were returned last.
+    unfinished: Option<Vec<String>>,
+    shown: Vec<String>,
 }
 
 impl Tails {
@@ -63,13 +66,18 @@ impl Tails {
         if cursor.is_complete || task.status.container_status.is_none() {
             return Vec::new();
         }
-        let Ok(Ok(text)) = timeout(TIMEOUT, read(api, &task.id, cursor.time)).await else {
+        let Ok(Ok(mut records)) = timeout(TIMEOUT, read(api, &task.id, cursor.time)).await else {
             return Vec::new();
         };
 
         service.clone_into(&mut cursor.service);
         cursor.is_complete = task.status.state.is_terminal();
-        cursor.advance(&text)
+        let is_open = |record: &mut String| !cursor.is_complete && !record.ends_with('\n');
+        let unfinished: Vec<_> = records.extract_if(.., is_open).collect();
+
+        let mut lines = cursor.advance(&records);
+        lines.extend(cursor.stalled(&unfinished));
+        lines
     }
 
     /// Returns whether all output of `service` has been read.
@@ -79,14 +87,14 @@ impl Tails {
 }
 
 impl Cursor {
-    /// Returns the lines of `text` that are new, without their times.
-    fn advance(&mut self, text: &str) -> Vec<String> {
+    /// Returns the `records` that are new, without their times.
+    fn advance(&mut self, records: &[String]) -> Vec<String> {
         let (mut lines, known, mut skipped) = (Vec::new(), self.time, self.count);
-        if text.lines().count() >= MAX_LINES {
+        if records.len() >= MAX_LINES {
             lines.push("… (shoal project logs has all lines)".to_owned());
         }
 
-        for line in text.lines() {
+        for line in records {
             let (time, rest) = line.split_once(' ').unwrap_or((line, ""));
             let Ok(time) = time.parse().map(Some) else {
                 continue;
@@ -100,16 +108,33 @@ impl Cursor {
                 (self.time, self.count) = (time, 0);
             }
             self.count += usize::from(time == self.time);
-            // A progress bar redraws its line, and only its last state matters.
-            let rest = rest.trim_end().rsplit('\r').next().unwrap_or_default();
-            let rest = shoal_types::text::without_colors(rest);
-            lines.push(format!("{:.MAX_WIDTH$}", printable::lines(&rest)));
+            lines.push(as_text(rest));
         }
+        lines
+    }
+
+    /// Returns the unfinished `records` once, unless they have changed since the previous read.
+    fn stalled(&mut self, records: &[String]) -> Vec<String> {
+        let texts = records.iter().filter_map(|record| record.split_once(' '));
+        let lines: Vec<_> = texts.map(|(_, rest)| as_text(rest)).collect();
+        let earlier = self.unfinished.replace(lines.clone());
+        if lines == self.shown || earlier.is_some_and(|earlier| earlier != lines) {
+            return Vec::new();
+        }
+        self.shown.clone_from(&lines);
         lines
     }
 }
 
-async fn read(api: &Client, task: &str, since: Option<jiff::Timestamp>) -> Result<String> {
+fn as_text(line: &str) -> String {
+    // A progress bar redraws its line, and only its last state matters.
+    let line = line.trim_end().rsplit('\r').next().unwrap_or_default();
+    let line = shoal_types::text::without_colors(line);
+    format!("{:.MAX_WIDTH$}", printable::lines(&line))
+}
+
+/// Returns the lines with their times and line breaks.
+async fn read(api: &Client, task: &str, since: Option<jiff::Timestamp>) -> Result<Vec<String>> {
     let since = since.map(|at| format!("{}.{:09}", at.as_second(), at.subsec_nanosecond()));
     let options = LogOptions {
         stdout: true,
@@ -120,11 +145,12 @@ async fn read(api: &Client, task: &str, since: Option<jiff::Timestamp>) -> Resul
         ..LogOptions::default()
     };
 
-    let (mut bytes, mut frames) = (Vec::new(), api.task_logs(task, &options).await?);
+    let (mut records, mut frames) = (Vec::new(), api.task_logs(task, &options).await?);
     while let Some(frame) = frames.try_next().await? {
-        bytes.extend_from_slice(&frame.payload);
+        let text = String::from_utf8_lossy(&frame.payload);
+        records.extend(text.split_inclusive('\n').map(str::to_owned));
     }
-    Ok(String::from_utf8_lossy(&bytes).into_owned())
+    Ok(records)
 }
 
 #[cfg(test)]
@@ -143,9 +169,18 @@ mod tests {
         );
         let mut cursor = Cursor::default();
 
-        assert_eq!(cursor.advance(&format!("{a}{b}")), ["a", "b"]);
-        assert_eq!(cursor.advance(&format!("{b}{c}")), ["c"]);
-        assert_eq!(cursor.advance(&format!("{b}{c}{d}")), ["90%"]);
-        assert!(cursor.advance(&d).is_empty());
+        assert_eq!(cursor.advance(&[a, b.clone()]), ["a", "b"]);
+        assert_eq!(cursor.advance(&[b.clone(), c.clone()]), ["c"]);
+        assert_eq!(cursor.advance(&[b, c, d.clone()]), ["90%"]);
+        assert!(cursor.advance(&[d]).is_empty());
+    }
+
+    #[test]
+    fn an_unfinished_line_is_returned_once_when_it_has_stopped_changing() {
+        let mut cursor = Cursor::default();
+        assert!(cursor.stalled(&[]).is_empty());
+        for (text, expected) in [("1%", 0), ("2%", 0), ("2%", 1), ("2%", 0)] {
+            assert_eq!(cursor.stalled(&[format!("TIME {text}")]).len(), expected);
+        }
     }
 }

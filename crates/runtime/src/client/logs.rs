@@ -416,6 +416,12 @@ fn parse(line: &[u8]) -> Option<LogLine> {
 }
 
 impl Runtime {
+    /// Returns what a container has written to `stream` since its last line ended. The log does
+    /// not have it yet.
+    pub fn unfinished_line(&self, id: &str, stream: Stream) -> Vec<u8> {
+        std::fs::read(self.inner.paths.container(id).partial_line(stream)).unwrap_or_default()
+    }
+
     /// Streams the container's log. Following ends once the container has exited and all output is
     /// read.
     pub fn logs(

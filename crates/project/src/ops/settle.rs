@@ -103,7 +103,8 @@ async fn watch(cx: &Context, stack: &Stack<'_>, job: &Abandoned) -> Result<Optio
         Ok(Some(Some(Damage { reason, lost })))
     };
 
-    let wait = Wait::within(cx, job.timeout.unwrap_or(MAX_WATCH).min(MAX_WATCH));
+    let deadline = job.timeout.map(|limit| Time::from(job.since.after(limit)));
+    let wait = Wait::within(cx, MAX_WATCH);
     wait.every(POLL)
         .until(async |is_late| {
             let now = &snapshot(cx, stack).await?;
@@ -132,13 +133,15 @@ async fn watch(cx: &Context, stack: &Stack<'_>, job: &Abandoned) -> Result<Optio
                 return damage(evidence::line(first), evidence.lost.clone());
             }
 
+            let has_timed_out =
+                (deadline.and_then(Time::to_jiff)).is_some_and(|at| at <= jiff::Timestamp::now());
             let is_overdue = match running.work() {
                 Work::None if is_decided => {
                     return Ok((is_late || calm_since.elapsed() >= MONITOR).then_some(None));
                 }
                 Work::None => false,
-                Work::Update => is_late || began.elapsed() >= UPDATE_TIMEOUT,
-                Work::Migration => is_late && job.timeout.is_some_and(|limit| limit <= MAX_WATCH),
+                Work::Update => has_timed_out || began.elapsed() >= UPDATE_TIMEOUT,
+                Work::Migration => has_timed_out,
             };
             calm_since = Instant::now();
             if is_overdue {

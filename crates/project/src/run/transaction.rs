@@ -116,11 +116,8 @@ impl Transaction<'_> {
                 .restored
                 .map(|record| record.id.clone())
                 .unwrap_or_default(),
-            timeout: [self.timeouts.deployment, self.timeouts.step]
-                .into_iter()
-                .flatten()
-                .min()
-                .map_or(0, nanos),
+            // The leader does not know when a step has begun.
+            timeout: (self.timeouts.deployment.or(self.timeouts.step)).map_or(0, nanos),
             ..LeaseSpec::default()
         };
 

@@ -20,7 +20,7 @@ x-common: &common
   image: postgres:1
   user: postgres
   stop_grace_period: 10s
-  environment: {PATH: "/usr/lib/postgresql/15/bin:/bin:/usr/bin", PGHOST: db, PGUSER: postgres}
+  environment: {PATH: "/usr/lib/postgresql/15/bin:/bin:/usr/bin", PGHOST: db, PGUSER: postgres, PGPASSWORD: hunter2hunter2}
   deploy: {update_config: {monitor: 200ms}, placement: {constraints: [node.role==manager]}}
 services:
   db:
@@ -50,7 +50,7 @@ services:
 "#;
 
 /// The statement waits for `holder`, and every later query waits for the statement.
-const ALTER: &str = "echo adding a column; psql -c 'alter table orders add note text'";
+const ALTER: &str = "echo adding a column; echo with $$PGPASSWORD; printf unfinished...; psql -c 'alter table orders add note text'";
 
 struct Shop {
     cluster: Cluster,
@@ -219,6 +219,8 @@ fn a_migration_that_waits_for_a_lock_is_seen_and_stopped() {
     let watcher = Client::start(host, "deploy -p app --attach");
     for own in [&client, &watcher] {
         own.wait_for("Output of app_web-pre-start-1:\n  | adding a column");
+        own.wait_for("  | with ${PGPASSWORD}\n");
+        own.wait_for("  | unfinished...\n");
     }
     assert_eq!(shop.get("/"), "");
     let (started, canceller) = (
@@ -312,6 +314,15 @@ fn the_cluster_stops_the_migration_of_a_client_that_has_gone() {
     });
     shop.recovers("kill -9", killed);
     wait_for_history(shop.host(), "was abandoned");
+
+    // The limit counts from the start of the deployment, and not from that of the leader's watch.
+    drop(shop.block("--timeout 20s"));
+    let killed = Instant::now();
+    wait_up_to(2 * DEADLINE, "the statement's end", altering, |count| {
+        count == "0"
+    });
+    shop.recovers("kill -9 with --timeout", killed);
+    wait_for_history(shop.host(), "has timed out");
 
     drop(shop.block(""));
     let (started, canceller) = (

@@ -170,6 +170,8 @@ fn only_a_repository_that_never_had_checks_is_deployed_without_any() {
     gitea.check(&commit, "test", "failure");
     wait_held(host, &commit, "test has failed");
     shoal(host, &format!("{SYNC} --revision {commit} --skip-checks"));
+    // New settings do not make the live commit wait.
+    shoal(host, "project -p shop follow --yes --interval 2s");
 
     // CI takes longer than the 30 seconds of grace to start.
     let commit = release(gitea, "3");

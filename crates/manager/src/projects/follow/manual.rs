@@ -7,7 +7,9 @@
 use shoal_raft_store::{Change, State};
 use shoal_types::{
     ServiceId, Timestamp,
-    object::{Attempt, Deployer, FollowedGit, Following, HistoryEntry, Pause, Revision},
+    object::{
+        Attempt, Deployer, FollowedGit, Following, HistoryEntry, HistoryResult, Pause, Revision,
+    },
     selection::SourceRecord,
     spec::stack_of,
     unattended::{Outcome, Report, Rollout, caller_name},
@@ -20,7 +22,7 @@ use super::{
 use crate::{
     ControlError,
     projects::{
-        deployments::recipe,
+        deployments::{self, recipe},
         following::{edit, forge_of, is_gated, of, pause, pause_of},
         stack_record::epoch,
         updates,
@@ -149,11 +151,18 @@ pub(super) fn follow(
     head: &str,
     consent: &Consent,
 ) -> Vec<Change> {
+    // The checks of the live commit cannot protect anything, and may be long gone.
+    let mut entries = deployments::history(state, stack, state.clock()).into_iter();
+    let live = entries.rfind(|own| own.result == HistoryResult::Deployed);
+    let is_live =
+        (live.and_then(|own| own.commit)).is_some_and(|own| own.hash == head && !own.is_dirty);
+    let waits = is_gated(state, git) && !(is_live && git.pipeline.images_from.is_empty());
+
     edit(state, stack, |following| {
         resume(state, following);
         (following.git, following.poll_error) = (Some(git.clone()), None);
         (following.head, following.forge_error) = (String::new(), None);
-        gate::offer(following, head, is_gated(state, git), state.clock());
+        gate::offer(following, head, waits, state.clock());
 
         if consent.revision != head {
             return;

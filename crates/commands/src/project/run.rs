@@ -39,7 +39,7 @@ const MAX_INTERRUPTS: u32 = 3;
 #[command(override_usage = "shoal project run [OPTIONS] SERVICE [COMMAND] [ARG...]")]
 pub(super) struct RunArgs {
     /// Use the image, variables and files that the service had in this deployment
-    #[arg(long, value_name = "int")]
+    #[arg(long, value_name = "int", value_parser = deployment_number)]
     deployment: Option<u64>,
     /// Override the entrypoint
     #[arg(long, value_name = "command")]
@@ -153,6 +153,12 @@ pub(super) async fn run(project: &Project<'_>, args: &RunArgs) -> Result {
     // If this fails, the leader removes the job.
     let _ = timeout(REMOVAL_TIMEOUT, api.remove_service(&job.id)).await;
     result
+}
+
+/// The history numbers failed deployments too, as in `3.1`, but they have no record.
+fn deployment_number(text: &str) -> std::result::Result<u64, &'static str> {
+    text.parse()
+        .map_err(|_| "use the whole number of a successful deployment from shoal project history")
 }
 
 /// Returns the spec that the service `key` had in the deployment `number`.

@@ -112,7 +112,8 @@ fn review(job: Job, target: &str, review: &Review) -> Markup {
         input type="hidden" name="plan" value=(review.digest);
         (widgets::command(&review.command))
         div.actions {
-            a.button href=(job.parent(target)) { "Cancel" }
+            // Beside the plan that cancels a deployment, "Cancel" would mean both buttons.
+            a.button href=(job.parent(target)) { @if job == Job::Cancel { "Back" } @else { "Cancel" } }
             button #confirm.button.primary.bad[is_destructive] type="submit" { (job.about().verb) }
         }
     }

@@ -107,7 +107,10 @@ fn a_promotion_with_other_inputs_or_without_access_changes_nothing() {
     let (host, git) = &start();
     let ok = |script: &str| git.shell(host, script).success(script);
     release(git, "1");
-    refused(&git.shell(host, PROMOTE), "has not deployed shop-staging");
+    refused(
+        &git.shell(host, PROMOTE),
+        "has no deployment of shop-staging",
+    );
     ok(&format!("{STAGE}; {PROMOTE}"));
     let state = || {
         let history = shoal(host, "project -p shop history --format {{.Number}}");

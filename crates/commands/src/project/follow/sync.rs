@@ -150,6 +150,13 @@ pub(super) async fn finish(
             }
         }
 
+        if !now.forge_error.is_empty() {
+            output::note(format!(
+                "WARNING: {}",
+                printable::one_line(&now.forge_error)
+            ));
+        }
+
         let first = open(&now).next().cloned();
         let result = match (&now.phase, first) {
             (FollowPhase::Current, _) if now.git.is_some() => {

@@ -20,9 +20,7 @@ pub fn promotion(state: &State, stack: &str) -> Result<Promotion, String> {
         .iter()
         .rfind(|own| own.result == HistoryResult::Deployed);
     let (Some(live), Some(recipe)) = (live, recipe::of(state, stack)) else {
-        return Err(format!(
-            "shoal deploy has not deployed {stack} on this cluster"
-        ));
+        return Err(format!("this cluster has no deployment of {stack}"));
     };
     let builds = SourceRecord::parse(&recipe.sources).and_then(|own| own.builds);
     let builds = builds.ok_or_else(|| {

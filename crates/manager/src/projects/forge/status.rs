@@ -91,7 +91,7 @@ fn link(state: &State, stack: &str, result: StatusState) -> String {
     let routes = (state.services_in_stack(stack)).flat_map(|own| &own.spec.extensions.routes);
     let routes = routes.filter(|route| route.port != 0 && !route.host.contains('*'));
     let site = routes.min_by_key(|route| (route.path.len(), route.host.len(), &route.host));
-    let site = site.map(|route| format!("https://{}{}", route.host, route.path));
+    let site = site.map(shoal_types::spec::Route::url);
 
     let page = state.team().and_then(|team| team.page.as_ref());
     let page = page.map(|route| format!("https://{}/deployments?name={stack}", route.host));

@@ -63,9 +63,13 @@ pub(crate) fn cancel(
 
     let Some(lease) = lease else {
         return update.ok_or_else(|| {
-            ControlError::precondition(format!(
-                "no deployment is changing {stack}. To return to the previous one, run: shoal deploy -p {stack} --rollback"
-            ))
+            ControlError::precondition(if state.services_in_stack(stack).next().is_none() {
+                format!("project {stack} is not deployed. List the projects with: shoal project ls")
+            } else {
+                format!(
+                    "no deployment is changing {stack}. To return to the previous one, run: shoal deploy -p {stack} --rollback"
+                )
+            })
         });
     };
 

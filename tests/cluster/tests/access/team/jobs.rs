@@ -25,6 +25,7 @@ const ACTIONS: [(&str, &str); 27] = [
     ("deploy", "maintenance-on&target=@&message=<script>"),
     ("deploy", "maintenance-off&target=@"),
     ("deploy", "scale-service&target=@&item=@_web&replicas=2"),
+    ("deploy", "cancel&target=@"),
     ("deploy", "stop&target=@"),
     ("deploy", "start&target=@"),
     ("deploy", "restore&target=@&number=1"),
@@ -47,7 +48,8 @@ const ACTIONS: [(&str, &str); 27] = [
 ];
 
 /// The answers with which a permitted action finds nothing to act on in this cluster.
-const IDLE: [&str; 6] = [
+const IDLE: [&str; 7] = [
+    "No deployment is changing",
     "no longer waits",
     "has changed since this plan",
     "Backups are off",

@@ -159,7 +159,7 @@ fn an_interruption_does_not_get_a_broken_release_past_its_checks() {
     let mut client = command.stderr(Stdio::piped()).spawn().unwrap();
     let mut lines = BufReader::new(client.stderr.take().unwrap()).lines();
     assert!(lines.any(|line| line.unwrap().contains("checks: waiting")));
-    send(client.id(), Signal::SIGINT);
+    send(client.id(), Signal::SIGTERM);
     client.wait().unwrap();
     await_status(host, LOST_PAGE);
 

@@ -10,6 +10,8 @@ use std::time::{Duration, Instant};
 
 use serde::Serialize;
 
+use crate::client::request::Head;
+
 /// The most lines that wait for the writer. Further lines are dropped.
 const QUEUE: usize = 4096;
 /// The longest logged method, host or path in bytes.
@@ -19,6 +21,7 @@ const MAX_FIELD: usize = 1024;
 #[derive(Serialize)]
 pub(crate) struct Line {
     time: jiff::Timestamp,
+    id: String,
     client: IpAddr,
     method: String,
     host: String,
@@ -51,17 +54,18 @@ impl AccessLog {
         Ok(Self { lines, dropped })
     }
 
-    pub(crate) fn entry(&self, client: IpAddr, method: &str, host: &str, path: &str) -> Box<Entry> {
+    pub(crate) fn entry(&self, head: &Head, host: &str) -> Box<Entry> {
         let field = |text: &str| text[..text.floor_char_boundary(MAX_FIELD)].to_owned();
         Box::new(Entry {
             log: self.clone(),
             start: Instant::now(),
             line: Line {
                 time: jiff::Timestamp::now(),
-                client,
-                method: field(method),
+                id: head.id.as_str().to_owned(),
+                client: head.client,
+                method: field(head.parts.method.as_str()),
                 host: field(host),
-                path: field(path),
+                path: field(head.parts.uri.path()),
                 status: 499,
                 bytes: 0,
                 duration_ms: 0,

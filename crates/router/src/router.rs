@@ -4,6 +4,8 @@ use std::io::{self, Write};
 use std::net::TcpListener;
 use std::sync::Arc;
 
+use shoal_measure::Sum as _;
+use shoal_measure::requests::Services;
 use tokio::sync::{mpsc, watch};
 use tokio::task::{AbortHandle, LocalSet};
 
@@ -130,6 +132,19 @@ impl Router {
         }
         routes.sort_unstable_by(|a, b| a.0.cmp(&b.0));
         routes
+    }
+
+    /// Returns the requests for backends that have ended since the previous call, by route ID.
+    pub fn take_requests(&self) -> Services {
+        let snapshot = self.shared.snapshot.borrow().clone();
+        let mut requests = Services::new();
+        for recorder in &*self.shared.recorders.lock() {
+            let taken = recorder
+                .lock()
+                .take(|id| snapshot.activity.contains_key(id));
+            requests.absorb(taken);
+        }
+        requests
     }
 
     /// Waits until the status may have changed since the previous call. Only one task may wait.

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use foldhash::HashMap;
 use parking_lot::Mutex;
+use shoal_measure::Recorder;
 use tokio::sync::{Notify, watch};
 
 use crate::access_log::AccessLog;
@@ -30,6 +31,8 @@ pub(crate) struct Shared {
     pub(crate) status_changed: Arc<Notify>,
     pub(crate) rates: Limiter,
     pub(crate) windows: Budget,
+    /// Each serving thread has its own, so that it never waits for another one.
+    pub(crate) recorders: Mutex<Vec<Arc<Mutex<Recorder>>>>,
     /// The backends of the table, and removed backends that had open requests at the last swap.
     targets: Mutex<HashMap<Backend, Arc<Target>>>,
     held: Mutex<HashMap<(String, String), Held>>,
@@ -44,6 +47,7 @@ impl Shared {
             status_changed: Arc::default(),
             rates: Limiter::default(),
             windows: Budget::new(limits.connections),
+            recorders: Mutex::default(),
             targets: Mutex::default(),
             held: Mutex::default(),
         }

@@ -3,10 +3,13 @@
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
-use std::time::Instant;
+use std::time::{Instant, UNIX_EPOCH};
 
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
+use shoal_measure::{Recorder, Request};
 
+use crate::client::request::Head;
 use crate::table::Route;
 
 /// The inclusive upper bounds of the latency buckets, in milliseconds.
@@ -51,6 +54,8 @@ pub struct Counts {
 /// The live form of [`Counts`], shared by all threads.
 #[derive(Default)]
 pub(crate) struct Counters {
+    /// The route's ID.
+    id: String,
     responses: [AtomicU64; 5],
     local: AtomicU64,
     abandoned: AtomicU64,
@@ -59,6 +64,13 @@ pub(crate) struct Counters {
 }
 
 impl Counters {
+    pub(crate) fn of(key: &RouteKey) -> Self {
+        Self {
+            id: key.id.clone(),
+            ..Self::default()
+        }
+    }
+
     pub(crate) fn read(&self) -> Counts {
         let load = |counter: &AtomicU64| counter.load(Relaxed);
         Counts {
@@ -72,7 +84,10 @@ impl Counters {
 }
 
 /// One request until its response head. It is counted when it is dropped, unless it matched no route.
-pub(crate) struct Measurement {
+pub(crate) struct Measurement<'a> {
+    head: &'a Head,
+    /// That of the serving thread.
+    recorder: &'a Mutex<Recorder>,
     start: Instant,
     route: Option<Arc<Counters>>,
     pub(crate) needs_backend: bool,
@@ -80,9 +95,11 @@ pub(crate) struct Measurement {
     pub(crate) status: u16,
 }
 
-impl Measurement {
-    pub(crate) fn start() -> Self {
+impl<'a> Measurement<'a> {
+    pub(crate) fn start(head: &'a Head, recorder: &'a Mutex<Recorder>) -> Self {
         Self {
+            head,
+            recorder,
             start: Instant::now(),
             route: None,
             needs_backend: false,
@@ -103,10 +120,24 @@ impl Measurement {
     }
 }
 
-impl Drop for Measurement {
+impl Drop for Measurement<'_> {
     fn drop(&mut self) {
         let Some(route) = &self.route else { return };
-        let micros = u64::try_from(self.start.elapsed().as_micros()).unwrap_or(u64::MAX);
+        let time = self.start.elapsed();
+        // This comes first, because the daemon asks for the paths only if the counters have changed.
+        if self.needs_backend {
+            let request = Request {
+                method: self.head.parts.method.as_str(),
+                path: self.head.parts.uri.path(),
+                status: self.status,
+                time,
+                id: self.head.id.as_str(),
+            };
+            let now = || UNIX_EPOCH.elapsed().unwrap_or_default();
+            self.recorder.lock().record(&route.id, &request, now);
+        }
+
+        let micros = u64::try_from(time.as_micros()).unwrap_or(u64::MAX);
         let bucket = LATENCY_BOUNDS_MS.partition_point(|bound| bound * 1000 < micros);
         let class = usize::from(self.status / 100).clamp(1, 5);
         route.responses[class - 1].fetch_add(1, Relaxed);

@@ -226,6 +226,11 @@ pub enum Open {
     /// A JSON map from tasks to their [`Probe`](crate::behavior::Probe). The answer is such a map of
     /// their [`Behavior`](crate::behavior::Behavior). Sent only to nodes that support `LIFECYCLE`.
     Observe(String),
+    /// A question of the crate `measure` in JSON. The answer is a `Result<String, String>` with its
+    /// JSON or an error. Sent only to nodes that support `GUARDS`.
+    Measure(String),
+    /// Like `SearchLogs`, with its [`LogSearch::context`]. Sent only to nodes that support `GUARDS`.
+    SearchLogsAround(Box<LogSearch>, usize),
 }
 
 /// Selects the records of a task's output.

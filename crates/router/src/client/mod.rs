@@ -1,6 +1,7 @@
 //! The client's side of the router: connections and requests.
 
 pub(crate) mod body;
+mod id;
 pub(crate) mod proxy_protocol;
 pub(crate) mod query;
 pub(crate) mod registry;

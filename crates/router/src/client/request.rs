@@ -7,11 +7,13 @@ use http::header::{self, HeaderMap, HeaderName, HeaderValue};
 use http::request::Parts;
 use http::{Method, Version};
 
+use super::id::{self, RequestId};
 use crate::failure::Failure;
 use crate::routing::path;
 use crate::routing::snapshot::Snapshot;
 
 static X_FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
+static X_REQUEST_ID: HeaderName = HeaderName::from_static(id::HEADER);
 static X_FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
 
 /// Returns the elements of a comma-separated header value.
@@ -35,6 +37,7 @@ pub(crate) fn lists(headers: &HeaderMap, name: &HeaderName, element: &str) -> bo
 /// A request head and its origin.
 pub(crate) struct Head {
     pub(crate) parts: Parts,
+    pub(crate) id: RequestId,
     /// The client's address. Behind trusted proxies, it comes from `X-Forwarded-For`.
     pub(crate) client: IpAddr,
     /// Whether the client used HTTPS, to the router or to a trusted proxy.
@@ -71,7 +74,9 @@ impl Head {
                 }
             }
         }
+        let sent = parts.headers.get(&X_REQUEST_ID);
         Self {
+            id: sent.map_or_else(RequestId::new, RequestId::sent),
             parts,
             client,
             secure,
@@ -89,6 +94,7 @@ impl Head {
         }
         Self {
             parts,
+            id: self.id,
             client: self.client,
             secure: self.secure,
             trusted: false,
@@ -266,6 +272,7 @@ impl Outgoing<'_> {
         };
         let is_unusual = |c: char| !c.is_ascii_alphanumeric() && c != '-';
         let (mut has_cookies, mut has_port, mut host) = (false, false, None);
+        let mut has_id = false;
         for (name, value) in headers {
             let name = name.as_str();
             match name {
@@ -296,6 +303,7 @@ impl Outgoing<'_> {
                 "cookie" => has_cookies = true,
                 _ => {
                     has_port |= name == "x-forwarded-port";
+                    has_id |= name == id::HEADER;
                     if name == "x-forwarded-host" {
                         host = Some(value.to_str().unwrap_or_default());
                     }
@@ -330,6 +338,9 @@ impl Outgoing<'_> {
                 _ => "80",
             };
             emit("x-forwarded-port", port.as_bytes());
+        }
+        if !has_id && !self.edits.removes(id::HEADER) {
+            emit(id::HEADER, self.head.id.as_bytes());
         }
         for (name, value) in &self.edits.added {
             emit(name.as_str(), value.as_bytes());

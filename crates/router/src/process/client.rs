@@ -12,10 +12,12 @@ use nix::sched::{CloneFlags, unshare};
 use nix::sys::signal::{Signal, kill};
 use nix::sys::socket::{Backlog, listen, setsockopt, sockopt};
 use nix::unistd::Pid;
+use shoal_measure::Sum as _;
+use shoal_measure::requests::Services;
 use shoal_process::{Directory, runs_this_build, unexpected};
 use tokio::net::UnixStream;
 use tokio::process::Command;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 use tracing::{info, warn};
 
 use super::protocol::{Channel, Frame, Message, Sockets};
@@ -196,6 +198,33 @@ impl Processes {
         self.has_lost_worker = true;
         self.peers.remove(at).discard(&error).await;
         None
+    }
+
+    /// Returns the requests since the previous call, by route ID. A worker of an older build has none.
+    pub async fn take_requests(&mut self) -> Services {
+        let (mut all, mut at) = (Services::new(), 0);
+        let deadline = Instant::now() + REPLY_TIMEOUT;
+        while let Some(peer) = self.peers.get_mut(at)
+            && Instant::now() < deadline
+        {
+            if peer.role != Role::Worker || !runs_this_build(peer.pid) {
+                at += 1;
+                continue;
+            }
+            let reply = peer.request(Some(&Message::TakeRequests), &[]).await;
+            match reply.map(|frame| frame.message) {
+                Ok(Message::Requests { taken, has_more }) => {
+                    all.absorb(taken);
+                    at += usize::from(!has_more);
+                }
+                other => {
+                    self.has_lost_worker = true;
+                    let error = other.err().unwrap_or_else(unexpected);
+                    self.peers.remove(at).discard(&error).await;
+                }
+            }
+        }
+        all
     }
 
     /// Sends a request to every worker, and returns the replies. Workers that do not reply are discarded.

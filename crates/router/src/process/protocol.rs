@@ -4,6 +4,7 @@
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 
 use serde::{Deserialize, Serialize};
+use shoal_measure::requests::Services;
 
 use crate::table::Status;
 use crate::traffic::{Counts, RouteKey};
@@ -38,6 +39,10 @@ pub(super) enum Message {
     ReadTraffic,
     /// The counters of the routes that have had a request.
     Traffic(Vec<(RouteKey, Counts)>),
+    /// Like `ReadTraffic`, only to a worker of the same build. The worker replies with `Requests`.
+    TakeRequests,
+    /// The requests that no earlier reply has had, by route ID.
+    Requests { taken: Services, has_more: bool },
 }
 
 /// The resources that pass from one router process to the next.

@@ -6,6 +6,7 @@ use std::path::Path;
 use std::process::ExitCode;
 use std::time::Duration;
 
+use shoal_measure::requests::Services;
 use shoal_process::{Hooks, confine, empty_root, set_time_slice, unexpected};
 use tokio::net::UnixListener;
 use tokio::time::{self, Instant};
@@ -30,6 +31,8 @@ const TIME_SLICE: Duration = Duration::from_micros(100);
 const ACCEPT_RETRY: Duration = Duration::from_millis(100);
 /// The size limit for the counters in one message. The daemon kills a worker that sends more than 4 MiB.
 const MAX_TRAFFIC: usize = 3 << 20;
+/// The requests of a service take at most 1 MiB, if every path uses every bucket.
+const SERVICES_PER_REPLY: usize = 3;
 
 /// Runs a worker until it is killed, or is retired and has no connections. `directory` holds the control sockets.
 pub fn worker_main(directory: &Path, hooks: Hooks) -> ExitCode {
@@ -52,6 +55,7 @@ async fn run(directory: &Path, hooks: Hooks) -> io::Result<()> {
         sockets: Some(inherited.sockets),
         deadline: Instant::now(),
         reported: Status::default(),
+        requests: Services::new(),
     };
     tokio::spawn((hooks.release_idle_memory)());
     worker.serve(&inherited.control).await;
@@ -105,6 +109,8 @@ struct Worker {
     deadline: Instant,
     /// The status that the daemon knows.
     reported: Status,
+    /// The requests that did not fit into the last reply.
+    requests: Services,
 }
 
 impl Worker {
@@ -162,6 +168,17 @@ impl Worker {
             }
             Message::ReadTraffic => {
                 let reply = Message::Traffic(within_limit(self.router.traffic()));
+                daemon.send(&reply, &[], &[]).await
+            }
+            Message::TakeRequests => {
+                if self.requests.is_empty() {
+                    self.requests = self.router.take_requests();
+                }
+                let taken = (0..SERVICES_PER_REPLY).map_while(|_| self.requests.pop_first());
+                let reply = Message::Requests {
+                    taken: taken.collect(),
+                    has_more: !self.requests.is_empty(),
+                };
                 daemon.send(&reply, &[], &[]).await
             }
             Message::Retire => {

@@ -104,8 +104,10 @@ impl Snapshot {
             let members = groups.entry((route.host.clone(), prefix.to_owned()));
             let activity = snapshot.inherit_activity(&route.id, previous);
             let counters = snapshot.counters.entry(RouteKey::of(&route));
-            let counters = counters
-                .or_insert_with_key(|key| previous.counters.get(key).cloned().unwrap_or_default());
+            let counters = counters.or_insert_with_key(|key| {
+                let inherited = previous.counters.get(key).cloned();
+                inherited.unwrap_or_else(|| Arc::new(Counters::of(key)))
+            });
             members.or_default().push(Member {
                 counters: counters.clone(),
                 activity,

@@ -71,7 +71,7 @@ impl Dispatch {
         generation: u64,
         request: Outgoing<'_>,
         upload: &Upload,
-        trace: Option<&mut Trace>,
+        trace: Option<&mut Trace<'_>>,
     ) -> Result<Step, Failure> {
         let (local, head, now) = (&*session.local, request.head, Instant::now());
         // A sleeping service must wake even while its canary takes the requests.
@@ -162,7 +162,7 @@ impl Dispatch {
 }
 
 /// Attributes a client's request to the chosen route and backend.
-fn record(session: &Session, choice: &Choice<'_>, trace: &mut Trace) {
+fn record(session: &Session, choice: &Choice<'_>, trace: &mut Trace<'_>) {
     trace.assign(choice.member);
     if let Some(log) = &mut trace.log {
         log.line.backend = Some(choice.endpoint.target.backend.id.clone());

@@ -37,7 +37,7 @@ pub(super) async fn handle(
     let upload = Upload::new(body, &head, client, local.limits().stall);
     let host = location.as_ref().map_or("", |location| &location.host);
     let mut trace = Trace {
-        measurement: Measurement::start(),
+        measurement: Measurement::start(&head, &local.recorder),
         log: log_entry(&session, &head, host),
         options: None,
         cookies: Vec::new(),
@@ -94,9 +94,8 @@ fn check_framing(client: &Client, head: &Head) -> Result<(), Failure> {
 
 fn log_entry(session: &Session, head: &Head, host: &str) -> Option<Box<Entry>> {
     let log = session.local.shared.access_log.as_ref()?;
-    let Parts { method, uri, .. } = &head.parts;
     let is_enabled = session.local.snapshot().access_log;
-    is_enabled.then(|| log.entry(head.client, method.as_str(), host, uri.path()))
+    is_enabled.then(|| log.entry(head, host))
 }
 
 /// Looks up the route again, so that requests that succeed need not keep its pages.

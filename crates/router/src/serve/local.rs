@@ -5,6 +5,8 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
+use shoal_measure::Recorder;
 use tokio::sync::watch;
 use tokio_rustls::TlsAcceptor;
 
@@ -25,6 +27,7 @@ pub(super) struct Local {
     pub(super) http1: Rc<Pool>,
     pub(super) http2: http2::Pool,
     pub(super) encoders: Rc<Encoders>,
+    pub(super) recorder: Arc<Mutex<Recorder>>,
     pub(super) shutting_down: Cell<bool>,
     updates: RefCell<watch::Receiver<Arc<Snapshot>>>,
     snapshot: RefCell<Arc<Snapshot>>,
@@ -34,8 +37,11 @@ impl Local {
     pub(super) fn new(shared: Arc<Shared>, tls: TlsAcceptor, connections: usize) -> Self {
         let mut updates = shared.snapshot.subscribe();
         let snapshot = updates.borrow_and_update().clone();
+        let recorder = Arc::default();
+        shared.recorders.lock().push(Arc::clone(&recorder));
         Self {
             shared,
+            recorder,
             tls,
             clients: Registry::new(connections),
             http1: Rc::new(Pool::new(connections.div_ceil(4))),

@@ -27,8 +27,8 @@ use crate::routing::pages;
 use crate::traffic::Measurement;
 
 /// The facts that the phases collect for the metrics, the access log and the response.
-pub(super) struct Trace {
-    pub(super) measurement: Measurement,
+pub(super) struct Trace<'a> {
+    pub(super) measurement: Measurement<'a>,
     pub(super) log: Option<Box<Entry>>,
     pub(super) options: Option<Arc<ResponseOptions>>,
     /// The cookies of authentication services. Even an error has them, because a renewal may have
@@ -36,7 +36,7 @@ pub(super) struct Trace {
     pub(super) cookies: Vec<HeaderValue>,
 }
 
-impl Trace {
+impl Trace<'_> {
     /// Attributes the request to a route.
     pub(super) fn assign(&mut self, member: &Member) {
         self.measurement.assign(&member.counters);
@@ -49,7 +49,7 @@ pub(super) async fn run(
     head: &Head,
     location: &Location<'_>,
     upload: &Upload,
-    trace: &mut Trace,
+    trace: &mut Trace<'_>,
 ) -> Result<Reply, Failure> {
     let mut request = Request {
         session,
@@ -77,19 +77,19 @@ pub(super) async fn run(
     }
 }
 
-struct Request<'a> {
+struct Request<'a, 't> {
     session: &'a Session,
     head: &'a Head,
     location: &'a Location<'a>,
     upload: &'a Upload,
-    trace: &'a mut Trace,
+    trace: &'a mut Trace<'t>,
     /// Whether the request has been counted toward its client's rate.
     is_counted: bool,
     logins: Logins,
     dispatch: Dispatch,
 }
 
-impl Request<'_> {
+impl Request<'_, '_> {
     /// Runs phases 2 to 4. `group` is from the table with the number `generation`.
     async fn pass(&mut self, group: &Group, generation: u64) -> Result<Step, Failure> {
         let (session, head, location) = (self.session, self.head, self.location);

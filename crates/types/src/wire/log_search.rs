@@ -23,9 +23,13 @@ pub struct LogSearch {
     pub grep: String,
     pub ignore_case: bool,
     pub follow: bool,
+    /// Also selects this many lines of the same task before and after each match.
+    #[serde(skip)]
+    pub context: usize,
 }
 
 impl LogSearch {
+    pub const MAX_CONTEXT: usize = 200;
     pub const MAX_TAIL: usize = 100_000;
 
     /// Removes the stack's prefix from a service's name.

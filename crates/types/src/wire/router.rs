@@ -62,6 +62,9 @@ impl RouterAssignment {
 pub struct RoutedService {
     pub id: ServiceId,
     pub name: String,
+    /// The stack for which its requests count, or an empty string.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub stack: String,
     pub routes: Vec<RouteAssignment>,
     /// Changes when another version starts to answer the requests.
     #[serde(default)]
@@ -79,6 +82,7 @@ impl RoutedService {
         Self {
             id,
             name: name.to_owned(),
+            stack: String::new(),
             routes: Vec::new(),
             release: 0,
             maintenance: None,

@@ -68,6 +68,7 @@ pub use self::{
     logs::LogRecord,
     machine::Machine,
     owner::{Command, Ended, Foreground, Owner, Stage, Update, WaitFor},
+    sampling::history::Counters,
     shutdown::Ending,
     snapshot::Snapshot,
     standalone::{

@@ -37,6 +37,7 @@ mod init;
 mod lag;
 mod liveness;
 mod manager;
+mod measure;
 mod name_locks;
 mod one_off;
 mod orchestrate;
@@ -90,6 +91,7 @@ pub use liveness::LivenessConfig;
 pub use manager::{
     ContainersError, Leader, LogsError, Manager, ManagerConfig, OpenError, TakeOverError, Tuning,
 };
+pub use measure::{Gap, ProjectRequests, ProjectsUsage};
 pub use one_off::{OneOffCommand, one_off_job, undeployed_job};
 pub use orchestrate::{is_earlier_failure, is_outdated, shown_desired};
 pub use problems::{Problem, ProblemKind, Problems, abandoned_tasks};

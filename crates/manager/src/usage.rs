@@ -25,6 +25,7 @@ pub struct ClusterUsage {
     /// By volume. The leader measures these itself.
     pub(crate) replicas: BTreeMap<String, Vec<ReplicaProgress>>,
     pub(crate) traffic: RecentTraffic,
+    pub(crate) slow: Arc<BTreeMap<ServiceId, crate::measure::Slow>>,
     /// The volumes whose current or last copy has paused their writers for long.
     pub(crate) long_pauses: BTreeMap<String, Duration>,
     /// The nodes that have opened a session in this term.

@@ -49,6 +49,7 @@ use tracing::{Instrument, info_span, warn};
 use crate::{
     images::ClusterImages,
     lease::{self, Leases},
+    measure::{self, Measurements},
     network,
     outbox::Outbox,
     reply::{self, Serve},
@@ -144,13 +145,15 @@ impl Agent {
             assignments: assignments.subscribe(),
             loaded,
             leases: Arc::new(Leases::load(config.volatile.join("fenced-tasks"))),
+            measurements: Arc::new(Measurements::new(config.dir.join("measurements"))),
             outbox: Arc::new(Outbox::default()),
             description: described,
             saved: saved.clone(),
             trouble: Arc::default(),
         };
         let router_target = watch::Sender::new(None);
-        let (requests, reads) = router::Traffic::new(router_target.subscribe());
+        let (requests, reads) =
+            router::Traffic::new(router_target.subscribe(), context.measurements.clone());
         let inner = Arc::new(Inner {
             image_server: PeerServer::new(config.engine.images().clone()),
             engine: config.engine,
@@ -264,6 +267,8 @@ impl Agent {
             tokio::spawn(inner.clone().fetch_copies()),
             private_images::track(inner.clone(), config.dir.join("private-images")),
             tokio::spawn(lease::run(inner.context.clone())),
+            tokio::spawn(measure::run(inner.context.clone(), inner.requests.clone())),
+            tokio::spawn(measure::measure_volumes(inner.context.clone())),
             tokio::spawn(inner.clone().reconcile()),
             tokio::spawn(inner.clone().probe_nodes()),
             tokio::spawn(inner.clone().report_starved_tasks()),
@@ -367,6 +372,9 @@ impl Agent {
         if let Err(error) = self.inner.engine.remove_task_logs().await {
             warn!(%error, "failed to remove the logs of the cluster's tasks");
         }
+        if let Err(error) = self.inner.context.measurements.forget().await {
+            warn!(%error, "failed to remove the usage and the requests of projects");
+        }
         if let Err(error) = self.inner.saved.forget() {
             warn!(
                 error = error_chain(&error),
@@ -404,6 +412,9 @@ impl Agent {
             let _ = part.await;
         }
         self.inner.tasks.lock().clear();
+        // A stalled disk must not keep the daemon from ending.
+        let saved = self.inner.context.measurements.save();
+        let _ = tokio::time::timeout(std::time::Duration::from_secs(2), saved).await;
     }
 
     /// Returns the stop signal and grace period of every running container.

@@ -14,6 +14,7 @@ pub mod for_simulation;
 mod gpus;
 mod images;
 mod lease;
+mod measure;
 mod network;
 mod observe;
 mod outbox;

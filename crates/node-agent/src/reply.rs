@@ -25,7 +25,7 @@ use tracing::debug;
 use crate::{
     backups::{self, capture},
     images::ClusterImages,
-    observe, purge, recovery,
+    measure, observe, purge, recovery,
     router::Traffic,
     task::worker::WorkerContext,
 };
@@ -79,7 +79,8 @@ fn describe(open: &Open) -> String {
         Open::Logs { task, .. } => return format!("logs of task {task}"),
         Open::Image { image } => return format!("image {image}"),
         Open::FetchImage(request) => return format!("fetch of image {}", request.image),
-        Open::SearchLogs(_) => "log search",
+        Open::SearchLogs(_) | Open::SearchLogsAround(..) => "log search",
+        Open::Measure(_) => "measurements",
         Open::Volume(_) => "volume move",
         Open::Replica(_) => "replication",
         Open::SnapshotTransfer(_) => "restore",
@@ -110,6 +111,14 @@ async fn respond(
     match open {
         Open::Logs { task, options } => send_logs(context, stream, task, options).await?,
         Open::SearchLogs(query) => Box::pin(search_logs(engine, stream, *query)).await?,
+        Open::SearchLogsAround(query, context) => {
+            let query = wire::LogSearch { context, ..*query };
+            Box::pin(search_logs(engine, stream, query)).await?;
+        }
+        Open::Measure(question) => {
+            let answer = Box::pin(measure::answer(context, requests, &question)).await;
+            send_answer(stream, &answer.map_err(|error| error_chain(&error))).await?;
+        }
         Open::Image { image } => {
             images
                 .serve(&image, Access::Stored, Box::new(stream))

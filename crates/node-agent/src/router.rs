@@ -11,11 +11,12 @@ mod tally;
 mod traffic;
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     io,
     os::fd::OwnedFd,
     path::{Path, PathBuf},
     str::FromStr,
+    sync::Arc,
     time::Duration,
 };
 
@@ -31,7 +32,7 @@ use shoal_types::{
     ServiceId, TaskId,
     spec::Route,
     text::error_chain,
-    wire::{RouterAssignment, RouterStatus},
+    wire::{RoutedService, RouterAssignment, RouterStatus},
 };
 use tokio::{
     sync::{mpsc, watch},
@@ -90,6 +91,8 @@ pub(crate) struct Router {
     /// The last table that was applied, or `None` if the next one must be applied even if it is the same.
     table: Option<Table>,
     status: Option<RouterStatus>,
+    /// The services at the time when the requests were last taken from the workers.
+    counted: BTreeMap<ServiceId, Arc<RoutedService>>,
     /// Whether the last update failed.
     has_failed: bool,
 }
@@ -127,6 +130,7 @@ impl Router {
             state: State::Inherited,
             table: None,
             status: None,
+            counted: BTreeMap::new(),
             has_failed: false,
         }
     }
@@ -191,8 +195,27 @@ impl Router {
     /// Reads the worker's counters, and adds them to the tally.
     async fn count(&mut self, target: &Target, requests: &Traffic) -> Option<traffic::Counters> {
         let counters: traffic::Counters = self.processes.traffic().await?.into_iter().collect();
-        requests.tally.lock().observe(target.router()?, &counters);
+        let router = target.router()?;
+        if !requests.tally.lock().has_read(&counters) {
+            self.pass_on_requests(router, requests).await;
+        }
+        requests.tally.lock().observe(router, &counters);
         Some(counters)
+    }
+
+    async fn pass_on_requests(&mut self, router: &RouterAssignment, requests: &Traffic) {
+        // A service that has just lost its routes keeps its name until its last requests are taken.
+        let current = router.services.iter().map(|own| (own.id, own.clone()));
+        let earlier = std::mem::replace(&mut self.counted, current.collect());
+
+        for (id, taken) in self.processes.take_requests().await {
+            let find = |id: ServiceId| self.counted.get(&id).or_else(|| earlier.get(&id));
+            let service = id.parse().ok().and_then(find);
+            if let Some(service) = service.filter(|own| !own.stack.is_empty()) {
+                let services = [(service.name.clone(), taken)].into();
+                (requests.measurements).note_requests(service.stack.clone(), services);
+            }
+        }
     }
 
     /// Updates or stops the router, and reports its status. After a failure, returns the delay before the next attempt.

@@ -47,6 +47,9 @@ pub struct ExitStatus {
     /// When its program was started; `None` if it never started or the time was not recorded.
     #[serde(default)]
     pub started_at: Option<Timestamp>,
+    /// The CPU time that the container has used, in nanoseconds; 0 if it is unknown.
+    #[serde(default)]
+    pub cpu_nanos: u64,
     /// When the supervisor detected the exit.
     pub at: Timestamp,
     /// Why the container never ran, or why `code` is not the program's own.

@@ -138,6 +138,7 @@ pub(crate) fn unknown_exit() -> ExitStatus {
         oom_killed: false,
         node_ran_out: false,
         started_at: None,
+        cpu_nanos: 0,
         at: jiff::Timestamp::now(),
         reason: None,
     }

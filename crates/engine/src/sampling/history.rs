@@ -37,16 +37,16 @@ impl Tick {
 
 /// A container's counters since it started.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Counters {
-    pub(crate) started_at: Timestamp,
-    pub(crate) cpu_nanos: u64,
-    pub(crate) periods: u64,
-    pub(crate) throttled_periods: u64,
-    pub(crate) memory_bytes: u64,
-    pub(crate) received_bytes: u64,
-    pub(crate) sent_bytes: u64,
-    pub(crate) oom_kills: u64,
-    pub(crate) node_ran_out: bool,
+pub struct Counters {
+    pub started_at: Timestamp,
+    pub cpu_nanos: u64,
+    pub periods: u64,
+    pub throttled_periods: u64,
+    pub memory_bytes: u64,
+    pub received_bytes: u64,
+    pub sent_bytes: u64,
+    pub oom_kills: u64,
+    pub node_ran_out: bool,
 }
 
 impl Counters {
@@ -126,6 +126,12 @@ impl ContainerHistory {
             mean.received += sample.received * share;
             mean.sent += sample.sent * share;
         }
+    }
+
+    /// Returns `None` unless the container was read at `tick`.
+    pub(crate) fn counters(&self, tick: Tick) -> Option<Counters> {
+        let (counters, at) = self.last?;
+        (at == tick.steady).then_some(counters)
     }
 
     pub(crate) fn node_ran_out(&self) -> bool {

@@ -11,7 +11,7 @@ use shoal_types::{
 use tracing::warn;
 
 use super::history::{self, Counters, Tick};
-use crate::{clock, engine::Engine, usage::Reading};
+use crate::{clock, engine::Engine, error::EngineError, usage::Reading};
 
 impl Engine {
     pub fn sampling_interval(&self) -> Duration {
@@ -30,6 +30,23 @@ impl Engine {
         let histories = samples.histories.lock();
         let tick = (*samples.tick.borrow())?;
         histories.get(&id)?.usage(tick)
+    }
+
+    /// Returns the counters of the containers that were running at the newest round of samples.
+    pub fn sampled_counters(&self) -> Vec<(ContainerId, Counters)> {
+        let samples = &self.inner.samples;
+        let histories = samples.histories.lock();
+        let tick = *samples.tick.borrow();
+        let sampled = histories.iter();
+        sampled
+            .filter_map(|(id, history)| Some((*id, history.counters(tick?)?)))
+            .collect()
+    }
+
+    /// Like [`Self::sampled_counters`], but reads them now.
+    pub async fn read_counters(&self) -> Result<Vec<(ContainerId, Counters)>, EngineError> {
+        let readings = self.read_running(Detail::Brief).await?;
+        Ok(readings.iter().map(|own| (own.id, counters(own))).collect())
     }
 
     /// Returns whether the container has lost a process because the node ran out of memory.

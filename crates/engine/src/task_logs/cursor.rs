@@ -34,6 +34,12 @@ pub(super) struct Cursor {
     /// The time of the last entry that was scanned.
     reached: Timestamp,
     pub(super) found: VecDeque<Line>,
+    /// The number of lines before and after a match that are found too.
+    context: usize,
+    /// The newest lines that the next match would bring with it.
+    before: VecDeque<Line>,
+    /// The number of lines that still belong to the last match.
+    after: usize,
 }
 
 impl Cursor {
@@ -42,6 +48,7 @@ impl Cursor {
         position: u64,
         times: RangeInclusive<Timestamp>,
         is_following: bool,
+        context: usize,
     ) -> Self {
         Self {
             files,
@@ -52,6 +59,9 @@ impl Cursor {
             read_size: MAX_FOUND,
             begun: [None, None],
             found: VecDeque::new(),
+            context,
+            before: VecDeque::new(),
+            after: 0,
         }
     }
 
@@ -59,7 +69,8 @@ impl Cursor {
     pub(super) fn next_time(&self) -> Option<Timestamp> {
         let has_more = self.position < self.files.length && self.reached <= *self.times.end();
         let found = self.found.front().map(|line| line.at);
-        found.or_else(|| has_more.then_some(self.reached))
+        let earliest = self.before.front().map_or(self.reached, |line| line.at);
+        found.or_else(|| has_more.then_some(earliest))
     }
 
     /// Scans the next block into [`Self::found`]. `buffer` has the size [`BLOCK`].
@@ -94,7 +105,7 @@ impl Cursor {
         let filter = pattern
             .encoded
             .as_ref()
-            .filter(|_| !has_pieces && !has_colors());
+            .filter(|_| self.context == 0 && !has_pieces && !has_colors());
 
         let (mut rest, mut found) = (block, 0);
         while !rest.is_empty() {
@@ -153,11 +164,27 @@ impl Cursor {
     ) {
         // A terminal ends its lines with CR LF.
         let text = text.strip_suffix(b"\r").unwrap_or(text);
-        if pattern.matches(text)
-            && let Some(at) = time().filter(|at| self.times.contains(at))
-        {
-            let text = String::from_utf8_lossy(text).into_owned();
-            self.found.push_back(Line { at, stderr, text });
+        let is_match = pattern.matches(text);
+        if !is_match && self.context == 0 {
+            return;
+        }
+        let Some(at) = time().filter(|at| self.times.contains(at)) else {
+            return;
+        };
+
+        let text = String::from_utf8_lossy(text).into_owned();
+        let line = Line { at, stderr, text };
+        if is_match {
+            self.found.append(&mut self.before);
+            self.found.push_back(line);
+            self.after = self.context;
+        } else if self.after > 0 {
+            self.found.push_back(line);
+            self.after -= 1;
+        } else {
+            self.before.push_back(line);
+            self.before
+                .drain(..self.before.len().saturating_sub(self.context));
         }
     }
 }

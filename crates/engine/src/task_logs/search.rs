@@ -275,6 +275,7 @@ impl Search {
             position,
             span.first..=span.last,
             self.query.follow,
+            self.query.context.min(LogSearch::MAX_CONTEXT),
         ))
     }
 

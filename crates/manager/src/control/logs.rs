@@ -16,6 +16,7 @@ use futures_util::{
 use shoal_transport::{session, stream::Stream};
 use shoal_types::{
     NodeId, TaskId, Timestamp,
+    format::FeatureLevel,
     object::{Node, NodeState},
     text::error_chain,
     wire::{FoundLine, LogSearch, Open, SearchFrame},
@@ -215,13 +216,20 @@ impl Source {
             return self.fail("it is down; start it, or remove it with shoal node rm");
         }
 
-        let open = Open::SearchLogs(Box::new(LogSearch {
+        let search = Box::new(LogSearch {
             removed_at: query
                 .stack
                 .as_deref()
                 .and_then(|stack| control.missed_removal(self.node.id, stack)),
             ..query.clone()
-        }));
+        });
+        let open = match query.context {
+            0 => Open::SearchLogs(search),
+            _ if self.node.description.extensions.feature_level < FeatureLevel::GUARDS => {
+                return self.fail("it must be upgraded to show the lines around a match");
+            }
+            lines => Open::SearchLogsAround(search, lines),
+        };
         let id = self.node.id;
         // After an election or a restart, the node needs a moment to open its session.
         let connect = async {

@@ -98,6 +98,7 @@ kinds! {
     TaskKilled: "task_killed", "service", critical false;
     TaskRepeated: "task_repeated", "service", critical false;
     RequestsFailing: "requests_failing", "service", critical false;
+    RequestsSlow: "requests_slow", "service", critical false;
     DeploymentUnfinished: "deployment_unfinished", "stack", critical false;
     UpdateFailed: "update_failed", "stack", critical false;
     UpdateWaiting: "update_waiting", "stack", critical false;

@@ -1,4 +1,4 @@
-//! Services whose tasks run, but answer with errors.
+//! Services whose tasks run, but answer with errors or slowly.
 
 use std::time::Duration;
 
@@ -26,6 +26,8 @@ const END_PERCENT: u64 = 20;
 const HANDOVER: Duration = Duration::from_secs(25);
 /// An older change is not suggested as the cause.
 const RECENT: Duration = Duration::from_hours(24);
+/// The number of slow paths that a problem names.
+const MAX_PATHS: usize = 3;
 
 pub(super) fn check(findings: &mut Findings<'_>, releases: &Releases<'_>, service: &Service) {
     let (state, usage, kind) = (findings.state, findings.usage, ProblemKind::RequestsFailing);
@@ -71,6 +73,33 @@ pub(super) fn check(findings: &mut Findings<'_>, releases: &Releases<'_>, servic
         );
         findings.add_service(kind, service, &message, command);
     }
+}
+
+pub(super) fn check_speed(findings: &mut Findings<'_>, service: &Service) {
+    let stack = stack_of(&service.spec.labels).unwrap_or_default();
+    let Some(slow) = findings.usage.slow.get(&service.id) else {
+        return;
+    };
+    let newest = records(findings.state, stack).pop();
+    if newest.is_none_or(|own| own.body.number != slow.deployment) {
+        return;
+    }
+
+    let paths = slow.paths.iter().take(MAX_PATHS).map(|own| {
+        let (after, before) = (own.after.as_secs_f32(), own.before.as_millis());
+        format!("{} takes {after:.1} s instead of {before} ms", own.path)
+    });
+    let mut paths: Vec<_> = paths.collect();
+    if slow.paths.len() > MAX_PATHS {
+        paths.push(format!("and {} more", slow.paths.len() - MAX_PATHS));
+    }
+    let message = format!(
+        "has become much slower since deployment {}: {}",
+        slow.deployment,
+        paths.join(", ")
+    );
+    let command = format!("shoal project -p {} requests", quoted(stack));
+    findings.add_service(ProblemKind::RequestsSlow, service, &message, command);
 }
 
 fn logs(service: &str) -> String {

@@ -35,6 +35,7 @@ pub(super) fn check(findings: &mut Findings<'_>) {
     for service in state.routed_services() {
         let service: &Service = service;
         responses::check(findings, &releases, service);
+        responses::check_speed(findings, service);
         check_readiness(findings, service);
         let mut tasks = state.tasks_of(service.id);
         let answers = service.extensions.asleep

@@ -94,6 +94,9 @@ fn routed_service(state: &State, service: &Service, release: u64) -> RoutedServi
     RoutedService {
         id: service.id,
         name: service.spec.name.clone(),
+        stack: shoal_types::spec::stack_of(&service.spec.labels)
+            .unwrap_or_default()
+            .to_owned(),
         routes: service.spec.extensions.routes.iter().map(assign).collect(),
         release,
         maintenance: maintenance_of(state, service).map(|found| found.page.clone()),

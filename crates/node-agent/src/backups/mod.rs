@@ -35,6 +35,7 @@ pub(crate) async fn serve(
     request: Request,
     mut stream: Stream,
 ) -> io::Result<()> {
+    let measurements = context.measurements.clone();
     let mut job = JOBS.attach(&request, |progress| {
         let worker = actions::Worker { context, progress };
         Box::pin(worker.execute(request.clone()))
@@ -51,6 +52,11 @@ pub(crate) async fn serve(
         write_frame(&mut stream, VolumeFrame::Data, &event).await?;
     };
     JOBS.reported(&job);
+    for (volume, saved) in result.iter().flat_map(|outcome| &outcome.volumes) {
+        if let Ok(backup) = saved {
+            measurements.note_backup(volume.clone(), backup.bytes);
+        }
+    }
 
     let (end, message) = match &result {
         Ok(_) => (VolumeFrame::Done, String::new()),

@@ -31,6 +31,10 @@ impl Tally {
         })
     }
 
+    pub(super) fn has_read(&self, counters: &BTreeMap<RouteKey, Counts>) -> bool {
+        self.counters == *counters
+    }
+
     /// Adds the responses since the previous reading. A service's first reading adds nothing,
     /// because the router may be much older than this daemon.
     pub(super) fn observe(

@@ -14,6 +14,7 @@ use tokio::{
 };
 
 use super::{table::Target, tally::Tally};
+use crate::measure::Measurements;
 
 /// An unresponsive router must not delay a scrape or a report.
 const READ_TIMEOUT: Duration = Duration::from_secs(2);
@@ -29,17 +30,23 @@ pub(crate) struct Traffic {
     reads: mpsc::Sender<Read>,
     /// The router's loop updates it with every reading.
     pub(super) tally: Arc<Mutex<Tally>>,
+    /// Every reading also passes the new requests on to these.
+    pub(super) measurements: Arc<Measurements>,
     targets: watch::Receiver<Option<Target>>,
 }
 
 impl Traffic {
     /// Returns the handle, and the requests that the router's loop must answer.
-    pub(crate) fn new(targets: watch::Receiver<Option<Target>>) -> (Self, mpsc::Receiver<Read>) {
+    pub(crate) fn new(
+        targets: watch::Receiver<Option<Target>>,
+        measurements: Arc<Measurements>,
+    ) -> (Self, mpsc::Receiver<Read>) {
         let (reads, requests) = mpsc::channel(4);
         (
             Self {
                 reads,
                 tally: Arc::default(),
+                measurements,
                 targets,
             },
             requests,
@@ -52,6 +59,11 @@ impl Traffic {
         reading
             .map(|_| self.tally.lock().totals())
             .unwrap_or_default()
+    }
+
+    /// Passes the router's newest requests on to the node's measurements.
+    pub(crate) async fn collect(&self) {
+        self.read().await;
     }
 
     pub(crate) fn take_report(&self) -> TrafficReport {

@@ -59,6 +59,7 @@ mod tests {
                 code: 0,
                 oom_killed: false,
                 node_ran_out: false,
+                cpu_nanos: 0,
                 started_at: Some("2026-01-01T00:00:00Z".parse().unwrap()),
                 at: format!("2026-01-01T00:{end}Z").parse().unwrap(),
                 reason: None,

@@ -51,6 +51,7 @@ pub(crate) struct WorkerContext {
     pub(crate) engine: shoal_engine::Engine,
     pub(crate) images: crate::images::ClusterImages,
     pub(crate) leases: Arc<crate::lease::Leases>,
+    pub(crate) measurements: Arc<crate::measure::Measurements>,
     pub(crate) outbox: Arc<Outbox>,
     pub(crate) description: watch::Receiver<NodeDescription>,
     pub(crate) saved: Saved,

@@ -334,6 +334,13 @@ fn block_v2(text: &str, names: [(&str, &str); 3]) -> Vec<BlockStatistic> {
 }
 
 impl Cgroup {
+    /// Returns the total CPU time, or 0 if the group is gone.
+    pub(crate) fn cpu_nanos(&self) -> u64 {
+        let of_v2 = || value_of(&self.read_v2("cpu.stat")?, "usage_usec")?.checked_mul(1000);
+        let of_v1 = number(Files(self).v1("cpuacct", "cpuacct.usage"));
+        of_v1.or_else(of_v2).unwrap_or(0)
+    }
+
     /// Returns whether the group's own memory limit is known not to have invoked the OOM killer.
     pub(crate) fn stayed_within_memory_limit(&self) -> bool {
         Files(self).stayed_within_memory_limit().unwrap_or(false)

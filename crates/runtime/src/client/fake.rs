@@ -52,6 +52,7 @@ impl FakeSupervisor {
                     oom_killed: false,
                     node_ran_out: false,
                     started_at: None,
+                    cpu_nanos: 0,
                     at: Timestamp::now(),
                     reason: None,
                 }));

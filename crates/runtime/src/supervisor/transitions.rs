@@ -275,6 +275,7 @@ impl Server {
                     || std::fs::read(container.paths.oom_killed())
                         .is_ok_and(|cause| !cause.is_empty())),
             started_at: container.record.started_at,
+            cpu_nanos: container.cgroup.cpu_nanos(),
             at: Timestamp::now(),
             reason,
         };

@@ -15,6 +15,7 @@ impl Worker {
         drop(self.requests.signalling().await);
         self.detach().await;
         self.container.events.exited(exit);
+        self.context.measurements.note_exit(&self.task(), exit);
         if was_stopped {
             self.container.events.emit(EventKind::Stopped);
         }

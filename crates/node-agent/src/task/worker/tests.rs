@@ -25,6 +25,7 @@ async fn a_task_runs_until_it_is_shut_down_and_leaves_nothing_once_unassigned() 
     let outbox = Arc::new(Outbox::default());
     let context = WorkerContext {
         leases: Arc::default(),
+        measurements: Arc::default(),
         engine: engine.clone(),
         images: crate::images::ClusterImages::new(engine.images().clone()),
         outbox: outbox.clone(),

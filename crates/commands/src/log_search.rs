@@ -27,6 +27,14 @@ const LINES_PER_WRITE: usize = 32;
 
 #[derive(Debug, Args)]
 pub(crate) struct Filter {
+    /// Also show this many lines before and after each match of --grep
+    #[arg(
+        short = 'C',
+        long = "context-lines",
+        value_name = "int",
+        requires = "grep"
+    )]
+    context_lines: Option<u64>,
     /// Show only lines that match a regular expression
     #[arg(long, value_name = "pattern", allow_hyphen_values = true)]
     pub(crate) grep: Option<String>,
@@ -64,6 +72,7 @@ impl Filter {
             })?,
             grep: self.grep.clone().unwrap_or_default(),
             ignore_case: self.ignore_case,
+            context: self.context_lines,
             ..LogSearch::default()
         })
     }

@@ -61,6 +61,7 @@ pub(crate) enum View {
     Points,
     #[strum(serialize = "project-logs")]
     StackLogs,
+    Requests,
     Services,
     Service,
     Logs,
@@ -88,7 +89,12 @@ impl View {
     pub(crate) fn is_of_stack(self) -> bool {
         matches!(
             self,
-            Self::Stack | Self::Deployments | Self::Rollback | Self::Points | Self::StackLogs
+            Self::Stack
+                | Self::Deployments
+                | Self::Rollback
+                | Self::Points
+                | Self::StackLogs
+                | Self::Requests
         )
     }
 
@@ -206,9 +212,11 @@ impl Location {
                 Table::Routes,
                 Table::Volumes,
             ],
-            View::Deployments | View::Rollback | View::Points | View::StackLogs => {
-                &[Table::Services, Table::Stacks]
-            }
+            View::Deployments
+            | View::Rollback
+            | View::Points
+            | View::StackLogs
+            | View::Requests => &[Table::Services, Table::Stacks],
             View::Services | View::Logs => &[Table::Services],
             View::Service => &[
                 Table::Tasks,

@@ -81,6 +81,8 @@ pub struct LogSearch {
     /// A regular expression.
     pub grep: String,
     pub ignore_case: bool,
+    /// The number of lines before and after each match.
+    pub context: Option<u64>,
     pub follow: bool,
 }
 

@@ -25,6 +25,7 @@ mod history;
 mod image;
 pub mod json;
 mod log;
+mod measure;
 mod network;
 mod node;
 mod one_off;
@@ -70,6 +71,7 @@ pub use self::{
     history::*,
     image::*,
     log::*,
+    measure::*,
     network::*,
     node::*,
     one_off::*,

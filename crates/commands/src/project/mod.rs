@@ -18,10 +18,12 @@ mod outdated;
 mod ps;
 mod remove;
 pub(crate) mod rename;
+mod requests;
 pub(crate) mod restore;
 mod run;
 pub(crate) mod selection;
 mod similar;
+mod usage;
 
 use clap::{Args, Subcommand};
 use shoal_api_types::wire::{Service, Variable};
@@ -106,6 +108,10 @@ enum ProjectCommand {
     History(history::HistoryArgs),
     /// Show or search the logs of all services, merged by time
     Logs(logs::LogsArgs),
+    /// Show the number, errors and times of the requests for each path
+    Requests(requests::RequestsArgs),
+    /// Show the CPU, memory, disk, backups, traffic and requests of each project
+    Usage(usage::UsageArgs),
     /// Turn the maintenance page on or off
     Maintenance(maintenance::MaintenanceArgs),
 }
@@ -114,7 +120,13 @@ impl ProjectCommand {
     fn is_read_only(&self) -> bool {
         matches!(
             self,
-            Self::Ls(_) | Self::Outdated(_) | Self::Ps(_) | Self::History(_) | Self::Logs(_)
+            Self::Ls(_)
+                | Self::Outdated(_)
+                | Self::Ps(_)
+                | Self::History(_)
+                | Self::Logs(_)
+                | Self::Requests(_)
+                | Self::Usage(_)
         )
     }
 }
@@ -167,6 +179,10 @@ pub(crate) async fn run(session: &Session, args: ProjectArgs) -> Result {
         ProjectCommand::Start(flags) => Box::pin(adjust::start(project, flags)).await,
         ProjectCommand::History(args) => Box::pin(history::run(project, args)).await,
         ProjectCommand::Logs(args) => Box::pin(logs::run(project, args)).await,
+        ProjectCommand::Requests(args) => Box::pin(requests::run(project, args)).await,
+        ProjectCommand::Usage(args) => {
+            return Box::pin(usage::run(session, &project.name, args)).await;
+        }
         ProjectCommand::Maintenance(args) => Box::pin(maintenance::run(project, args)).await,
     };
     match result {

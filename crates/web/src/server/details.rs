@@ -24,6 +24,8 @@ use crate::{
 };
 
 const INTERVAL: Duration = Duration::from_secs(3);
+/// Every node reads its files for the requests.
+const REQUESTS_INTERVAL: Duration = Duration::from_secs(10);
 /// The output of a migration should appear as it is written.
 const DEPLOYING_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -58,6 +60,12 @@ pub(super) async fn load(api: &Client, frame: &Frame) -> Details {
             .map(|variable| (variable.spec.name, true))
             .collect();
     }
+    if location.view == View::Requests {
+        let hours = jiff::SignedDuration::from_hours(if location.day { 24 } else { 1 });
+        let since = (jiff::Timestamp::now() - hours).as_second().to_string();
+        let found = call(api.stack_requests(&location.name, &[], &since, "")).await;
+        details.requests = Some(found.map_err(|error| error.to_string()));
+    }
     if location.view == View::Points {
         details.restore = call(api.project_restore_status(&location.name)).await.ok();
     }
@@ -81,7 +89,9 @@ pub(super) async fn follow(api: &Client, frame: &Frame, data: &watch::Sender<Dat
     loop {
         let history = data.borrow().details.deployments.clone();
         let is_deploying = history.iter().flatten().any(|own| own.active.is_some());
-        sleep(if is_deploying {
+        sleep(if frame.location.view == View::Requests {
+            REQUESTS_INTERVAL
+        } else if is_deploying {
             DEPLOYING_INTERVAL
         } else {
             INTERVAL
@@ -142,7 +152,7 @@ async fn deployments(
 ) -> Option<Result<DeploymentHistory, String>> {
     if !matches!(
         location.view,
-        View::Stack | View::Deployments | View::Rollback
+        View::Stack | View::Deployments | View::Rollback | View::Requests
     ) {
         return None;
     }

@@ -21,6 +21,8 @@ pub(super) enum Unit {
     Cpus,
     Bytes,
     BytesPerSecond,
+    PerMinute,
+    Milliseconds,
 }
 
 impl Unit {
@@ -29,14 +31,22 @@ impl Unit {
             Self::Cpus => format::percent(value),
             Self::Bytes => format::bytes(value),
             Self::BytesPerSecond => format!("{}/s", format::bytes(value)),
+            Self::PerMinute => format!("{}/min", format::number(value)),
+            #[expect(clippy::cast_possible_truncation, reason = "three digits are shown")]
+            Self::Milliseconds => format::latency(value as f32),
         }
     }
 
     /// Returns a round value for the top of the axis that is at least `value`.
     fn ceiling(self, value: f64) -> f64 {
         match self {
-            Self::Cpus => {
-                let decade = 10_f64.powf(value.max(0.01).log10().floor());
+            Self::Cpus | Self::PerMinute | Self::Milliseconds => {
+                let least = if matches!(self, Self::Cpus) {
+                    0.01
+                } else {
+                    1.0
+                };
+                let decade = 10_f64.powf(value.max(least).log10().floor());
                 let mut tops = [1.0, 2.0, 5.0].into_iter().map(|factor| factor * decade);
                 tops.find(|top| *top >= value).unwrap_or(10.0 * decade)
             }
@@ -57,6 +67,8 @@ pub(super) struct Chart {
     pub(super) step: i64,
     /// Oldest first. The curve has a gap where points are missing.
     pub(super) points: Vec<(i64, f64)>,
+    /// Events such as deployments, each drawn as a vertical line with its text as the tooltip.
+    pub(super) marks: Vec<(i64, String)>,
 }
 
 impl Chart {
@@ -91,6 +103,16 @@ impl Chart {
             let _ = write!(area, "{line}V{HEIGHT}H{}z", x(run[0].0));
         }
         (curve, area)
+    }
+
+    fn marks(&self) -> Markup {
+        let (end, span) = self.window();
+        html! {
+            @for (time, text) in self.marks.iter().filter(|(time, _)| end - time <= span) {
+                @let x = (WIDTH - (end - time) * WIDTH / span).min(WIDTH);
+                path.mark d={ "M" (x) " 0V" (HEIGHT) } { title { (text) } }
+            }
+        }
     }
 
     fn tooltips(&self) -> Markup {
@@ -137,7 +159,7 @@ impl Render for Chart {
             figure.card.chart.busy {
                 figcaption {
                     (self.title)
-                    @if self.step >= 60 { ", " (format::duration(self.step.unsigned_abs())) " average" }
+                    @if self.step > 60 && !matches!(self.unit, Unit::Milliseconds) { ", " (format::duration(self.step.unsigned_abs())) " average" }
                     span.figure {
                         @if let Some((_, value)) = self.current() {
                             (self.unit.format(value)) " "
@@ -160,6 +182,7 @@ impl Render for Chart {
                         path.area d=(area) {}
                         path.curve d=(curve) {}
                         (self.tooltips())
+                        (self.marks())
                     }
                     @if self.points.len() < 2 {
                         p { "Collecting measurements" }

@@ -110,6 +110,7 @@ fn view(context: &Context) -> Option<Markup> {
         View::Stacks => stacks::list(context),
         View::Stack => stacks::view(context, data.stacks.first()?),
         View::Deployments => deployments::view(context, data.stacks.first()?),
+        View::Requests => super::requests::view(context, data.stacks.first()?),
         View::Points => super::points::view(context, data.stacks.first()?),
         View::Rollback => deployments::rollback(context, data.stacks.first()?),
         View::StackLogs => output::logs(context, stacks::header(context, data.stacks.first()?)),

@@ -21,6 +21,7 @@ mod overview;
 mod page;
 mod points;
 mod problems;
+mod requests;
 mod review;
 mod routes;
 mod runs;

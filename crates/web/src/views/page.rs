@@ -63,6 +63,7 @@ pub(crate) enum Points {
 pub(crate) struct Details {
     pub(crate) deployments: Option<Result<wire::DeploymentHistory, String>>,
     pub(crate) follow: Option<wire::FollowStatus>,
+    pub(crate) requests: Option<Result<wire::ProjectRequests, String>>,
     /// The current or last restore of the stack.
     pub(crate) restore: Option<wire::ProjectRestoreStatus>,
     /// The names of the variables, each with whether the cluster stores its value.

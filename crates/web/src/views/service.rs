@@ -167,6 +167,7 @@ fn charts(context: &Context, service: &ServiceRow) -> Markup {
         unit,
         limit: limit * tasks,
         note,
+        marks: Vec::new(),
         now: context.now(),
         step: history.step_seconds.into(),
         points: (history.points.iter())

@@ -145,6 +145,7 @@ pub(super) fn header(context: &Context, stack: &StackRow) -> Markup {
             (tab(View::Stack, "Details"))
             @if context.has_role(AccessRole::Read) {
                 (tab(View::Deployments, "Deployments"))
+                (tab(View::Requests, "Requests"))
                 (tab(View::StackLogs, "Logs"))
             }
             @if context.has_role(AccessRole::Admin) { (tab(View::Points, "Restore points")) }

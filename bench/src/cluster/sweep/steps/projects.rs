@@ -12,6 +12,8 @@ pub(super) fn views() -> Vec<Step> {
         in_shop("project ls", "").prints("site3"),
         in_shop("project ps", "").prints("worker3"),
         in_shop("project history", ""),
+        in_shop("project requests", ""),
+        in_shop("project usage", "").prints("shop"),
         in_shop("project check", ""),
         in_shop("project env ls", "").prints("VARIABLE_40"),
         in_shop("project logs", "").prints("last line"),

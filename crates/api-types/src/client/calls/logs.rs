@@ -17,6 +17,7 @@ impl Client {
         }
 
         let tail = search.tail.map(|lines| lines.to_string());
+        let context = search.context.map(|lines| lines.to_string());
         call.query("service-id", &search.service_id)
             .query("task", &search.task)
             .query("replica", &search.replica)
@@ -24,6 +25,7 @@ impl Client {
             .query("until", &search.until)
             .query("tail", tail.unwrap_or_default())
             .query("grep", &search.grep)
+            .query("context", context.unwrap_or_default())
             .flag("ignore-case", search.ignore_case)
             .flag("follow", search.follow)
             .read_with(|response| future::ok(JsonStream::new(response)).boxed())

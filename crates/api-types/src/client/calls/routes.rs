@@ -42,6 +42,27 @@ impl Client {
         self.get(&["swarm", "stacks", stack, "responses"]).decode()
     }
 
+    /// Returns the requests of a stack's `services`, or of all. The times are as in a log search.
+    pub fn stack_requests(
+        &self,
+        stack: &str,
+        services: &[String],
+        since: &str,
+        until: &str,
+    ) -> Call<wire::ProjectRequests> {
+        let mut call = self.get(&["swarm", "stacks", stack, "requests"]);
+        for service in services {
+            call = call.query("service", service);
+        }
+        call.query("since", since).query("until", until).decode()
+    }
+
+    /// Returns the usage of `stack`, or of all stacks that the caller may read if that is empty.
+    pub fn stack_usage(&self, stack: &str, since: &str, until: &str) -> Call<wire::UsageReport> {
+        let call = self.get(&["swarm", "usage"]).query("stack", stack);
+        call.query("since", since).query("until", until).decode()
+    }
+
     /// Observes the services of a project, and compares them with what they did before.
     pub fn check_stack(&self, stack: &str, request: &wire::ChecksRequest) -> Call<wire::Checks> {
         // Only a request that gives up facts enters the audit log.

@@ -178,6 +178,11 @@ fn usage() -> Vec<Operation> {
             .optional::<u64>("tail", "Returns only this many of the newest matches.")
             .optional::<String>("grep", "A regular expression for the text.")
             .optional::<bool>("ignore-case", "Applies to `grep`.")
+            .optional::<u64>(
+                "context",
+                "Adds this many of a task's lines before and after each match. It excludes `tail` \
+                 and `follow`.",
+            )
             .optional::<bool>("follow", "Streams new lines until the leader changes.")
             .returns(200, JSON_LINES),
         Operation::new("GET /services/{id}/history", "getServiceHistory")
@@ -627,6 +632,24 @@ fn routes() -> Vec<Operation> {
         Operation::new("GET /swarm/stacks/{name}/responses", "getStackResponses")
             .doc("Reads each router's counts of a stack's requests and errors.")
             .returns(200, json::<wire::StackResponses>()),
+        Operation::new("GET /swarm/stacks/{name}/requests", "getStackRequests")
+            .doc("Returns the number, errors and times of a stack's requests for each path.")
+            .optional::<String>("service", "A service's name. It may be repeated.")
+            .optional::<String>(
+                "since",
+                "A Unix or RFC 3339 time. The default is an hour ago.",
+            )
+            .optional::<String>("until", "Like `since`. The default is now.")
+            .returns(200, json::<wire::ProjectRequests>()),
+        Operation::new("GET /swarm/usage", "getUsage")
+            .doc("Returns the resources that each stack has used.")
+            .optional::<String>("stack", "Returns only this stack.")
+            .optional::<String>(
+                "since",
+                "A Unix or RFC 3339 time. The default is 30 days ago.",
+            )
+            .optional::<String>("until", "Like `since`. The default is now.")
+            .returns(200, json::<wire::UsageReport>()),
         Operation::new("GET /swarm/router", "getRouter")
             .doc("Returns the router's settings and nodes.")
             .returns(200, json::<wire::Router>()),

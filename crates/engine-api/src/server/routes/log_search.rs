@@ -96,6 +96,7 @@ fn parse(query: &Query) -> ApiResult<LogSearch> {
         grep: query.text("grep").to_owned(),
         ignore_case: query.flag("ignore-case"),
         follow: query.flag("follow"),
+        context: optional(query, "context", "a number")?.unwrap_or(0),
     };
     Pattern::check(&search.grep, search.ignore_case).map_err(ApiError::bad_request)?;
 
@@ -108,6 +109,10 @@ fn parse(query: &Query) -> ApiResult<LogSearch> {
             "tail must be at most {}: omit it to read all lines",
             LogSearch::MAX_TAIL
         )
+    } else if search.context > LogSearch::MAX_CONTEXT {
+        format!("context must be at most {} lines", LogSearch::MAX_CONTEXT)
+    } else if search.context > 0 && (search.follow || search.tail.is_some()) {
+        "context cannot be combined with follow or tail: limit the lines with since".to_owned()
     } else if search.until.is_some() && search.follow {
         "until cannot be combined with follow".to_owned()
     } else if search.until.is_some() && search.since > search.until {

@@ -23,6 +23,7 @@ pub(super) mod images;
 mod log_search;
 pub(crate) mod logins;
 mod maintenance;
+mod measure;
 mod metrics;
 mod migration;
 mod named;

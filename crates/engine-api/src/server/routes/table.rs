@@ -10,10 +10,10 @@ use super::{
     containers::{self, exec, files, inspect, lifecycle, stats, streams, websocket},
     deployment_history, deployments, dry_run, failover, follow, forges, forks, host_paths,
     images::{self, cluster, transfer},
-    log_search, logins, maintenance, metrics, migration, named, networks, nodes, one_off, overview,
-    plugins, points, port_forward, recovery, registry_auth, retirement, services, stacks, swarm,
-    swarm_router, swarm_volumes, system, tasks, team, tokens, traffic, updates, usage, variables,
-    volume_snapshots, volumes,
+    log_search, logins, maintenance, measure, metrics, migration, named, networks, nodes, one_off,
+    overview, plugins, points, port_forward, recovery, registry_auth, retirement, services, stacks,
+    swarm, swarm_router, swarm_volumes, system, tasks, team, tokens, traffic, updates, usage,
+    variables, volume_snapshots, volumes,
 };
 use crate::server::{
     access::{
@@ -232,6 +232,8 @@ pub(in crate::server) fn routes() -> Vec<Route> {
         POST   "/swarm/stacks/{name}/maintenance" Cluster, Deploy(Filtered) => maintenance::start;
         DELETE "/swarm/stacks/{name}/maintenance" Cluster, Deploy(Filtered) => maintenance::end;
         GET    "/swarm/stacks/{name}/responses"   Cluster, Deploy(Filtered) => traffic::responses;
+        GET    "/swarm/stacks/{name}/requests"    Cluster, Read(Filtered)   => measure::requests;
+        GET    "/swarm/usage"                     Cluster, Read(Filtered)   => measure::usage;
 
         GET    "/swarm/alerts"           Cluster, Read  => alerts::list;
         POST   "/swarm/alerts/create"    Cluster, Admin => alerts::create;

@@ -16,7 +16,7 @@ const FAST: &str =
     "image: shoal/hello, stop_grace_period: 0s, deploy: {update_config: {monitor: 1ms}}";
 
 /// The lowest role of each action, and its form. `@` stands for a project. The order works for one.
-const ACTIONS: [(&str, &str); 27] = [
+const ACTIONS: [(&str, &str); 28] = [
     ("deploy", "deploy-commit&target=@"),
     ("deploy", "deploy-images&target=@"),
     ("deploy", "decide&target=@&item=0000000"),

@@ -103,6 +103,8 @@ fn routes(api: &mut Client<'_>) {
     );
     assert_eq!(api.call("endMaintenance", &[shop])["WasOn"], true);
     api.call("getStackResponses", &[shop]);
+    api.call("getStackRequests", &[shop]);
+    api.call("getUsage", &[]);
     api.send_json("checkStack", &[shop], json!({"Pages": true}));
     api.send_json("acceptLosses", &[shop], json!({"Learn": true}));
     api.call("getImageTraits", &[("image", "mine")]);

@@ -9,6 +9,7 @@ mod router {
     pub mod failure;
     pub mod limits;
     pub mod client {
+        pub mod id;
         pub mod request;
     }
     pub mod routing {

@@ -52,7 +52,7 @@ jobs! {
     TestAlert      "test-alert"      Admin    Alerts   "Test the alert" "Send a test";
     RemoveAlert    "remove-alert"    Admin    Alerts   "Remove the alert" "Remove";
     AddMember      "add-member"      Admin    Team     "Add or change a colleague" "Save";
-    RemoveMember   "remove-member"   Admin    Team     "Remove a colleague" "Remove";
+    RemoveMember   "remove-member"   Admin    Team     "Remove access" "Remove";
     Login          "cli"             Discover Overview "Sign in on the command line" "Create a code";
 }
 
@@ -115,6 +115,8 @@ pub(crate) struct Review {
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Reply {
     pub(crate) keys: FollowKeys,
+    /// What the cluster has kept under a new project's name. It needs the viewer's consent.
+    pub(crate) leftovers: String,
     /// The plan of a new project. The form gains an input for everything that it lacks.
     pub(crate) lacks: UpdateResult,
     /// The answers from an earlier form, which the viewer may replace.

@@ -94,14 +94,26 @@ function openShell(terminal, screen, keys) {
     press(parts[parts.length - 1], { control: parts.includes("Control"), shift: parts.includes("Shift") });
     keys.focus();
   });
-  let scrolled = 0;
-  screen.addEventListener("wheel", (event) => {
+  let [scrolled, touchedAt] = [0, 0];
+  /** @param {Event} event @param {number} distance In rows, toward the earlier lines. */
+  const scroll = (event, distance) => {
     event.preventDefault();
-    scrolled -= event.deltaY / (event.deltaMode === WheelEvent.DOM_DELTA_PIXEL ? size.height : 1);
+    scrolled += distance;
     const rows = Math.trunc(scrolled);
     scrolled -= rows;
     if (rows) send({ scroll: rows });
+  };
+  screen.addEventListener("wheel", (event) => {
+    scroll(event, -event.deltaY / (event.deltaMode === WheelEvent.DOM_DELTA_PIXEL ? size.height : 1));
   });
+  // Touch events would end with the row under the finger, which each update replaces.
+  screen.addEventListener("pointermove", (event) => {
+    if (event.pointerType !== "touch" || !event.isPrimary) return;
+    screen.setPointerCapture(event.pointerId);
+    scroll(event, (event.clientY - touchedAt) / size.height);
+    touchedAt = event.clientY;
+  });
+  screen.addEventListener("pointerdown", (event) => event.isPrimary && (touchedAt = event.clientY));
 }
 
 let hasShell = false;

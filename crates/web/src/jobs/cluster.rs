@@ -6,7 +6,7 @@ use shoal_project::{
     run::context::Context,
     text::shell::quote_if_needed,
 };
-use shoal_types::object::Sensitive;
+use shoal_types::{Allow, object::Sensitive};
 
 use super::{
     project,
@@ -21,11 +21,23 @@ pub(super) async fn add_alert(cx: &Context, run: &Run) -> Result {
         project::require(cx, &stack).await?;
     }
 
+    let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
+    if name.is_empty() || !name.chars().all(is_plain) {
+        return Err(Error::message(
+            "The name can have only letters, digits and hyphens.",
+        ));
+    }
+    if (cx.alerts().await?.iter()).any(|own| own.name.eq_ignore_ascii_case(&name)) {
+        return Err(Error::message(format!(
+            "The alert {name} exists. Choose another name."
+        )));
+    }
+
     // The rest of the URL is a credential.
     let host = url
         .parse::<http::Uri>()
         .ok()
-        .filter(|uri| uri.scheme().is_some())
+        .filter(|uri| matches!(uri.scheme_str(), Some("http" | "https")))
         .and_then(|uri| uri.host().map(str::to_owned));
     let host = host
         .ok_or_else(|| Error::message("The webhook's URL must start with https:// or http://."))?;
@@ -105,6 +117,17 @@ pub(super) async fn add_member(cx: &Context, run: &Run) -> Result {
         flags("project", &projects),
         flags("allow", &spec.allow)
     );
+    if spec.name.eq_ignore_ascii_case(&run.viewer.name) {
+        cx.note("WARNING: this is your own access");
+    }
+    let is_root = |allow: &&String| {
+        allow
+            .parse::<Allow>()
+            .is_ok_and(|own| own.amounts_to_root())
+    };
+    for allow in spec.allow.iter().filter(is_root) {
+        cx.note(format!("WARNING: {allow} gives root access to the nodes"));
+    }
     run.confirm_lines(cx.check_member(&spec).await?.changes, command)?;
 
     cx.notes(

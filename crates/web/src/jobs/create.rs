@@ -27,6 +27,10 @@ pub(super) async fn run(cx: &Context, run: &Run) -> Result {
             "The project {name} exists. Choose another name, or run shoal project follow in its checkout."
         )));
     }
+    // The names of a project's objects ignore case, so `Shop` would block `shop`.
+    if name.contains(char::is_uppercase) {
+        return Err(Error::message("The project name must be in lowercase."));
+    }
     let (source, _) = forge_url::parse(form.get("source").trim())
         .map_err(|error| Error::message(format!("The Git URL is not valid: {error}")))?;
 
@@ -141,8 +145,21 @@ async fn store_answers(cx: &Context, run: &Run) -> Result {
     }
     for (prefix, is_plain) in [("hidden:", false), ("plain:", true)] {
         for (name, value) in run.form.with_prefix(prefix) {
-            answers.add_variable(name, entered(value), is_plain)?;
+            let is_empty = run.form.is_set(&format!("empty:{name}"));
+            let value = Some(entered(value)).filter(|value| is_empty || !value.is_empty());
+            answers.add_variable(name, value, is_plain)?;
         }
+    }
+
+    // Another repository must not get a removed project's secrets just because it has its name.
+    let leftovers = answers.leftovers(cx, run.target()).await?.join(", and ");
+    if !leftovers.is_empty() && !run.form.is_set("reuse") {
+        let message = format!(
+            "{} has {leftovers}. Choose another name, or reuse them.",
+            run.target()
+        );
+        run.reply.borrow_mut().leftovers = leftovers;
+        return Err(Error::message(message));
     }
 
     let kept = answers.store(cx, run.target()).await?;

@@ -7,8 +7,10 @@ use shoal_api_types::{
     client::{Client, Filters},
     wire::{DeploymentHistory, ProjectRestoreRequest, Service},
 };
-use shoal_project::model::{pre_start, stack::Stack, variables::Layout};
-use shoal_project::ops::control;
+use shoal_project::{
+    model::{pre_start, stack::Stack, variables::Layout},
+    ops::control,
+};
 use shoal_types::{object::AccessRole, spec::STACK_LABEL, variable::PLACEHOLDER};
 use tokio::{
     sync::watch,

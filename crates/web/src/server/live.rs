@@ -39,6 +39,8 @@ const PATCH_PAUSE: Duration = Duration::from_millis(500);
 /// The script reconnects if it misses three pings.
 const PING: Duration = Duration::from_secs(5);
 const RETRY: Duration = Duration::from_secs(2);
+/// Each denied request is an entry in the audit log.
+const DENIED_RETRY: Duration = Duration::from_mins(1);
 
 /// Starts a stream. It ends with the response, with the session, or when the daemon cannot be reached.
 pub(super) fn open(
@@ -134,7 +136,8 @@ async fn show(api: &Client, frame: &Frame, out: &Events) -> bool {
             Some(_) if matches!(frame.location.view, View::Shell | View::Change) && was_loaded => {}
             Some(_) => out.patch(&mut shown, frame, &error.page()).await,
         }
-        sleep(RETRY).await;
+        let is_denied = error.refusal() == Some(StatusCode::FORBIDDEN);
+        sleep(if is_denied { DENIED_RETRY } else { RETRY }).await;
     }
 }
 
@@ -152,8 +155,11 @@ async fn follow(
     let patches = async {
         sleep(PATCH_PAUSE).await;
         while changes.changed().await.is_ok() {
-            let page = Page::Loaded(Box::new(changes.borrow_and_update().clone()));
-            out.patch(shown, frame, &page).await;
+            let data = changes.borrow_and_update().clone();
+            // The output of a shell stays readable after its task has been pruned.
+            if frame.location.view != View::Shell || !data.overview.tasks.is_empty() {
+                out.patch(shown, frame, &Page::Loaded(Box::new(data))).await;
+            }
             sleep(PATCH_PAUSE).await;
         }
     };

@@ -14,7 +14,7 @@ use shoal_api_types::{
 use shoal_types::wire::Period;
 use tokio::{
     sync::watch,
-    time::{sleep, timeout},
+    time::{Instant, sleep, timeout},
 };
 
 use super::details;
@@ -33,6 +33,9 @@ const REFRESH: Duration = Duration::from_secs(5);
 /// A service's history comes from all of its nodes. The first view waits only this long for it.
 const HISTORY_WAIT: Duration = Duration::from_millis(200);
 const HISTORY_INTERVAL: Duration = Duration::from_secs(10);
+const LIST_INTERVAL: Duration = Duration::from_secs(3);
+/// Each list of tokens is an entry in the audit log.
+const TOKENS_INTERVAL: Duration = Duration::from_mins(1);
 const MAX_EVENTS: usize = 200;
 
 #[derive(Debug, thiserror::Error)]
@@ -96,7 +99,6 @@ pub(super) async fn load(api: &Client, frame: &Frame) -> Result<Data, ApiError> 
         ..Data::default()
     };
 
-    // These are loaded once, because each list of tokens is an entry in the audit log.
     match (location.view, location.job) {
         (View::Alerts, _) => data.alerts = call(api.alerts()).await?,
         (View::Team, _) => {
@@ -122,9 +124,35 @@ pub(super) async fn follow(api: &Client, frame: &Frame, data: &watch::Sender<Dat
     tokio::select! {
         Err(error) = follow_overview(api, location, data) => error,
         Err(error) = follow_events(api, data), if location.view == View::Events => error,
+        Err(error) = follow_lists(api, location.view, data), if matches!(location.view, View::Alerts | View::Team) => error,
         never = follow_operations(frame, data) => match never {},
         never = Box::pin(details::follow(api, frame, data)) => match never {},
         never = follow_history(api, location, data), if location.view == View::Service => match never {},
+    }
+}
+
+/// Keeps the alerts or the team current, which the overview lacks.
+async fn follow_lists(
+    api: &Client,
+    view: View,
+    data: &watch::Sender<Data>,
+) -> Result<Infallible, ApiError> {
+    let mut tokens_at = Instant::now();
+    loop {
+        sleep(LIST_INTERVAL).await;
+        if view == View::Alerts {
+            let alerts = call(api.alerts()).await?;
+            data.send_modify(|data| data.alerts = alerts);
+            continue;
+        }
+
+        let team = call(api.team()).await?;
+        data.send_modify(|data| data.team = team);
+        if tokens_at.elapsed() >= TOKENS_INTERVAL {
+            let tokens = call(api.tokens()).await?;
+            data.send_modify(|data| data.tokens = tokens);
+            tokens_at = Instant::now();
+        }
     }
 }
 

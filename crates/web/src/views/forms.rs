@@ -129,7 +129,12 @@ fn inputs(context: &Context, job: Job) -> Markup {
                 "deploy"
             };
             html! {
-                (text("target", "Email address", target, true, "Or group:NAME, for a group of the provider."))
+                // Another address would add a second colleague, and leave this one's access.
+                @if known.is_some() {
+                    p.detail { "To correct the address, remove this colleague and add the right one." }
+                } @else {
+                    (text("target", "Email address", target, true, "Or group:NAME, for a group of the provider."))
+                }
                 (select("role", "Role", &AccessRole::ALL.map(AccessRole::as_str), role))
                 p.detail { "discover lists objects, read adds logs, deploy changes its projects, and admin is root on every server." }
                 (text("projects", "Projects", &spec.stack, false, "Such as shop, blog, acme-*. The deploy role needs some, and the others default to all."))

@@ -11,6 +11,9 @@ pub(crate) fn reply(job: Job, target: &str, reply: &Reply) -> Markup {
     let questions = questions(&reply.lacks);
     html! {
         (questions)
+        @if !reply.leftovers.is_empty() {
+            div data-question { (forms::check("reuse", &format!("Give this repository {}", reply.leftovers))) }
+        }
         @for own in &reply.kept {
             @let name = format!("{}:{}", if own.is_plain { "plain" } else { "hidden" }, own.name);
             div data-question { (forms::area(&name, &own.name, "Leave this empty to keep the stored value.")) }
@@ -20,7 +23,9 @@ pub(crate) fn reply(job: Job, target: &str, reply: &Reply) -> Markup {
             @if questions.0.is_empty() {
                 div.output.toned.bad role="alert" { (error) }
             } @else {
-                p role="alert" { "The project needs your answers above. Showing the plan stores the values in the cluster." }
+                p role="alert" {
+                    "The project needs your answers above" (unanswered(&reply.lacks)) ". Showing the plan stores the values in the cluster."
+                }
                 details { summary { "Details" } div.output { (error) } }
             }
         }
@@ -32,6 +37,19 @@ pub(crate) fn reply(job: Job, target: &str, reply: &Reply) -> Markup {
             Step::Code(code) => { h2 { "Paste this code into your own terminal" } (copyable(code)) }
         }
     }
+}
+
+/// Names the fields that lack a value, because the form shows the answered ones too.
+fn unanswered(plan: &UpdateResult) -> String {
+    let files =
+        (plan.missing_env_files.iter()).map(|path| format!("at least one variable in {path}"));
+    let all: Vec<_> = files
+        .chain(plan.missing_variables.keys().cloned())
+        .collect();
+    if all.is_empty() {
+        return String::new();
+    }
+    format!(": {}", all.join(", "))
 }
 
 fn copyable(text: &str) -> Markup {
@@ -76,6 +94,10 @@ fn questions(plan: &UpdateResult) -> Markup {
                 "This value is never shown again.",
             )
         });
+        all.push(forms::check(
+            &format!("empty:{name}"),
+            &format!("{name} is empty"),
+        ));
     }
     for allow in &plan.missing {
         let is_root = allow

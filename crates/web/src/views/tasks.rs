@@ -76,7 +76,8 @@ fn shell_link(context: &Context, task: &TaskRow) -> Markup {
         ..View::Shell.of(&task.service)
     };
     html! {
-        @if context.viewer.can_exec && task.state == TaskState::Running {
+        // A task that never becomes ready is the one that needs a look inside.
+        @if context.viewer.can_exec && matches!(task.state, TaskState::Starting | TaskState::Running) && !task.container_id.is_empty() {
             a.button.quiet href=(location) aria-label={ "Shell in " (task.name) } { (Icon::SHELL) "Shell" }
         }
     }

@@ -43,7 +43,7 @@ pub(super) fn view(context: &Context) -> Markup {
     });
     let tokens = context.data.tokens.iter().filter(|token| !is_address(&token.name)).map(|token| {
         let cells = vec![
-            html! { (token.name) @if let Some(end) = token.expires_at { span.detail { "Expiry: " (context.time(end)) } } },
+            html! { (token.name) @if let Some(end) = token.expires_at { span.detail { @if super::format::seconds(end) <= context.now() { "Expired " } @else { "Expires " } (context.time(end)) } } },
             html! { (token.role.as_str()) },
             projects(&token.stack, &token.allow),
             html! { (token.creator) },

@@ -1,6 +1,6 @@
 //! Finds the values that a repository lacks, and turns a person's answers into variables.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use shoal_api_types::wire::{VariableChange, VariableSpec, VariableUpdate};
 use shoal_compose::{
@@ -81,13 +81,18 @@ pub async fn find_missing(
 
 /// The values for the missing variables and env files.
 #[derive(Default)]
-pub struct Answers(BTreeMap<String, VariableChange>);
+pub struct Answers {
+    values: BTreeMap<String, VariableChange>,
+    /// The env files whose whole content is known.
+    files: BTreeSet<String>,
+}
 
 impl Answers {
     /// The variables of this process are never expanded, because it may be a daemon.
     pub fn add_file(&mut self, path: &str, content: &str) -> Result {
+        self.files.insert(path.to_owned());
         for (name, (value, inputs)) in parse_env_file(path, content, &|_| None)? {
-            if let Some(other) = self.0.get(&name) {
+            if let Some(other) = self.values.get(&name) {
                 return Err(Error::message(format!(
                     "{name} is in both {} and {path}. In a checkout, store each file with: shoal project env set --from-file FILE",
                     other.spec.file
@@ -100,7 +105,7 @@ impl Answers {
                     inputs,
                     ..VariableSpec::default()
                 };
-                self.0.insert(
+                self.values.insert(
                     name,
                     VariableChange {
                         spec,
@@ -113,17 +118,18 @@ impl Answers {
         Ok(())
     }
 
-    /// The variable reaches only the services that refer to it. Files must be added first.
-    pub fn add_variable(&mut self, name: &str, value: &str, is_plain: bool) -> Result {
+    /// The variable reaches only the services that refer to it. Files must be added first. Without
+    /// a `value`, the stored one stays.
+    pub fn add_variable(&mut self, name: &str, value: Option<&str>, is_plain: bool) -> Result {
         check_new_name(name, "the form")?;
-        if !value.is_empty() {
+        if let Some(value) = value {
             let spec = VariableSpec {
                 name: name.to_owned(),
                 file: NO_FILE.to_owned(),
                 ..VariableSpec::default()
             };
             let change = self
-                .0
+                .values
                 .entry(name.to_owned())
                 .or_insert_with(|| VariableChange {
                     spec,
@@ -131,10 +137,34 @@ impl Answers {
                 });
             change.value = Some(Sensitive(value.to_owned()));
         }
-        if let Some(change) = self.0.get_mut(name) {
+        if let Some(change) = self.values.get_mut(name) {
             change.spec.is_plain |= is_plain;
         }
         Ok(())
+    }
+
+    /// Describes what a new project would get although nobody has entered or been shown it: the
+    /// volumes and variables that a removed project of its name has left.
+    pub async fn leftovers(&self, cx: &Context, name: &str) -> Result<Vec<String>> {
+        let stored = cx.variables(name).await?;
+        let unseen = stored.iter().map(|own| &own.spec).filter(|own| {
+            own.file != NO_FILE
+                && !self.files.contains(&own.file)
+                && !self.values.contains_key(&own.name)
+        });
+        let names: BTreeSet<&str> = unseen.map(|own| own.name.as_str()).collect();
+
+        let mut found = Vec::new();
+        if purge::has_volumes(cx, name).await? {
+            found.push("the volumes of a removed project, with their data".to_owned());
+        }
+        if !names.is_empty() {
+            found.push(format!(
+                "the stored variables {}",
+                Vec::from_iter(names).join(", ")
+            ));
+        }
+        Ok(found)
     }
 
     /// Stores the answers for a project without services. Returns the earlier answers that remain.
@@ -143,11 +173,21 @@ impl Answers {
         let others = before
             .iter()
             .map(|old| old.spec.clone())
-            .filter(|old| old.file == NO_FILE && !self.0.contains_key(&old.name))
+            .filter(|old| old.file == NO_FILE && !self.values.contains_key(&old.name))
             .collect();
-        let update = VariableUpdate {
-            changes: self.0.into_values().collect(),
-        };
+        // A line that was deleted from a file must not be deployed.
+        let deleted = before
+            .iter()
+            .map(|old| &old.spec)
+            .filter(|old| self.files.contains(&old.file) && !self.values.contains_key(&old.name));
+        let mut changes: Vec<_> = deleted
+            .map(|old| VariableChange {
+                spec: old.clone(),
+                ..VariableChange::default()
+            })
+            .collect();
+        changes.extend(self.values.into_values());
+        let update = VariableUpdate { changes };
         if update.changes.is_empty() {
             return Ok(others);
         }

@@ -152,7 +152,10 @@ pub(crate) async fn run(session: &Session, command: TokenCommand) -> Result {
                     "WARNING: this only ends the logins of {name}. To prevent new ones, use shoal team rm"
                 ));
             }
-            for_each_name(&names, false, |name| api.remove_token(name)).await
+            for_each_name(&names, false, |name| {
+                api.remove_token(name).query("user", local_user())
+            })
+            .await
         }
     }
 }

@@ -57,6 +57,7 @@ mod schedule;
 #[cfg(test)]
 mod testing;
 pub mod time_zone;
+mod timeline;
 mod traffic;
 mod transfer;
 mod usage;

@@ -160,6 +160,7 @@ impl Manager {
             });
             manager.spawn_controller(|own| alerts::run(own.0.port.clone(), own.node()));
             manager.spawn_controller(|own| crate::measure::run(own.control(), own.node()));
+            manager.spawn_controller(|own| crate::timeline::run(own.control()));
             manager.spawn_controller(|own| backups::run(own.control(), own.node()));
             manager.spawn_controller(|own| certify::run(own.control(), own.0.port.hub.clone()));
             Ok(manager)

@@ -362,6 +362,8 @@ extensions! {
         304 => settlement: Option<Box<crate::object::Settlement>>;
         /// Set if an alert announces deployments: the end of each stack's last announced one.
         305 => announced: Option<BTreeMap<String, crate::Timestamp>>, level GUARDS;
+        /// The rest of a stack's history, in its newest record.
+        306 => events: Vec<crate::object::HistoryEvent>;
     }
 
     /// Extension fields of an [`Assignments`](crate::wire::Assignments) set.

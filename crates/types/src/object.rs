@@ -44,7 +44,7 @@ pub use backup::{
 pub use fault::{FaultKind, NodeFault};
 pub use follow::{Attempt, FollowedGit, Following, Pause, Revision, Tried};
 pub use fork::{Fork, ForkPhase, ForkPurpose, ForkedVolume};
-pub use history::{HistoryEntry, HistoryResult, SourceCommit};
+pub use history::{EventKind, HistoryEntry, HistoryEvent, HistoryResult, SourceCommit};
 pub use homes::{HomesState, Membership};
 pub use lifecycle::Activity;
 pub use maintenance::MaintenanceState;

@@ -15,6 +15,20 @@ object! {
         modified: Vec<String> = "Modified" omitempty;
         /// Present while a client deploys, and until the cluster has settled an abandoned deployment.
         active: Option<ActiveDeployment> = "Active" omitempty;
+        /// What else has happened to the stack, newest first.
+        events: Vec<ProjectEvent> = "Events" omitempty;
+    }
+
+    ProjectEvent {
+        time: Time = "Time";
+        /// The end of a problem.
+        ended_at: Time = "EndedAt" omitempty;
+        /// `stopped`, `started`, `restarted`, `scaled`, `changed`, `maintenance`, `access` or `problem`.
+        kind: String = "Kind";
+        /// The person or token. It is empty for a problem.
+        by: String = "By";
+        /// The services or other objects that it concerns.
+        text: String = "Text";
     }
 
     ActiveDeployment {
@@ -141,6 +155,51 @@ impl DeploymentResult {
             Self::RehearsalFailed => "rehearsal failed",
             Self::RehearsalInconclusive => "rehearsal inconclusive",
             other => other.as_str(),
+        }
+    }
+}
+
+/// A row of a stack's timeline.
+#[derive(Debug, Clone, Copy)]
+pub enum Moment<'a> {
+    Deployment(&'a DeploymentEntry),
+    Event(&'a ProjectEvent),
+}
+
+impl Moment<'_> {
+    pub fn time(self) -> Time {
+        match self {
+            Self::Deployment(entry) => entry.started_at,
+            Self::Event(event) => event.time,
+        }
+    }
+}
+
+impl DeploymentHistory {
+    /// Returns the deployments and the events, newest first. The deployments keep their order.
+    pub fn timeline(&self) -> Vec<Moment<'_>> {
+        let (mut moments, mut events) = (Vec::new(), self.events.iter().peekable());
+        for entry in &self.entries {
+            while let Some(event) = events.next_if(|own| own.time.0 > entry.started_at.0) {
+                moments.push(Moment::Event(event));
+            }
+            moments.push(Moment::Deployment(entry));
+        }
+        moments.extend(events.map(Moment::Event));
+        moments
+    }
+}
+
+impl ProjectEvent {
+    /// Returns the text, with the length of a problem.
+    pub fn description(&self) -> String {
+        match self.ended_at.0.zip(self.time.0) {
+            Some((end, start)) => {
+                let minutes = end.since(start).as_secs().div_ceil(60);
+                format!("{}, for {minutes} min", self.text)
+            }
+            None if self.by.is_empty() => format!("{}, not resolved", self.text),
+            None => self.text.clone(),
         }
     }
 }

@@ -1,27 +1,45 @@
 //! `shoal project history`.
 
+use std::{cmp::Reverse, collections::BTreeSet};
+
 use clap::Args;
 use futures_util::future::OptionFuture;
 use jiff::Timestamp;
 use shoal_api_types::wire::{
-    DeploymentCommit, DeploymentEntry, DeploymentResult, FollowPhase, json,
+    DeploymentCommit, DeploymentEntry, DeploymentHistory, DeploymentResult, FollowPhase, Moment,
+    ProjectEvent, json,
 };
-use shoal_project::text::{human, printable};
+use shoal_project::{
+    model::stack::NAMESPACE,
+    run::retry::concurrently,
+    text::{human, printable},
+};
 
 use super::Project;
 use crate::{
     error::{CliError, Result},
     opts::TableFormat,
     output::{self, Columns, Row, table},
+    session::Session,
+    time::{Clock, Range},
 };
 
 #[derive(Debug, Args)]
 pub(crate) struct HistoryArgs {
+    /// Merge the histories of all projects
+    #[arg(short, long, conflicts_with_all = ["number", "dismiss"])]
+    pub(super) all: bool,
     /// Stop reporting an unfinished deployment, and leave the services as they are
     #[arg(long, conflicts_with = "number")]
     dismiss: bool,
+    /// With --format, also list stops, scaling, maintenance, access changes and problems
+    #[arg(long, conflicts_with = "number")]
+    events: bool,
     #[command(flatten)]
     format: TableFormat,
+    /// List only what has begun since a timestamp ("2013-01-02T13:23:37Z") or a duration ago ("1d")
+    #[arg(long, value_name = "string", conflicts_with = "number")]
+    since: Option<String>,
     /// Show this deployment's changes and migration output
     #[arg(value_name = "NUMBER")]
     number: Option<String>,
@@ -31,6 +49,7 @@ const COLUMNS: Columns = Columns {
     kind: "*formatter.deploymentContext",
     titles: &[
         ("Number", "NUMBER"),
+        ("Project", "PROJECT"),
         ("Status", "RESULT"),
         ("Result", "RESULT"),
         ("Live", "LIVE"),
@@ -38,7 +57,7 @@ const COLUMNS: Columns = Columns {
         ("Restored", "RESTORED"),
         ("Started", "STARTED"),
         ("StartedAt", "STARTED AT"),
-        ("Deployer", "DEPLOYED BY"),
+        ("Deployer", "BY"),
         ("Revision", "COMMIT"),
         ("Commit", "COMMIT"),
         ("Dirty", "DIRTY"),
@@ -53,7 +72,59 @@ const COLUMNS: Columns = Columns {
     table: "{{.Number}}\t{{.Status}}\t{{.Started}}\t{{.Deployer}}\t{{.Revision}}\t{{.Author}}\t{{.Description}}",
 };
 
+const COLUMNS_OF_ALL: Columns = Columns {
+    table: "{{.Project}}\t{{.Number}}\t{{.Status}}\t{{.Started}}\t{{.Deployer}}\t{{.Description}}",
+    ..COLUMNS
+};
+
+impl HistoryArgs {
+    fn since(&self) -> Result<Option<Timestamp>> {
+        let since = self.since.as_deref().unwrap_or_default();
+        let range = Range::parse(&Clock::system(), since, "", false)?;
+        range.explain();
+        Ok(range.start())
+    }
+
+    /// Returns the selected rows with their times, newest first. Scripts expect only deployments.
+    fn rows(
+        &self,
+        project: &str,
+        history: &DeploymentHistory,
+        since: Option<Timestamp>,
+    ) -> Vec<(Option<Timestamp>, Row)> {
+        let moments = history.timeline().into_iter();
+        let rows = moments.filter_map(|moment| {
+            let row = match moment {
+                Moment::Deployment(entry) => row(entry),
+                Moment::Event(event) if self.events || self.format.is_empty() => event_row(event),
+                Moment::Event(_) => return None,
+            };
+            Some((moment.time().to_jiff(), row.with("Project", project)))
+        });
+        rows.filter(|(time, _)| *time >= since).collect()
+    }
+}
+
+pub(super) async fn run_for_all(session: &Session, args: &HistoryArgs) -> Result {
+    let since = args.since()?;
+    let services = session.api.services(&Default::default(), false).await?;
+    let names: BTreeSet<_> = (services.iter())
+        .filter_map(|own| own.spec.labels.get(NAMESPACE))
+        .collect();
+    let read =
+        (names.iter()).map(async |name| session.for_stack(name).api.deployment_history(name).await);
+
+    let mut rows = Vec::new();
+    for (name, history) in names.iter().zip(concurrently(read).await) {
+        rows.extend(args.rows(name, &history?, since));
+    }
+    rows.sort_by_key(|(time, _)| Reverse(*time));
+    let rows: Vec<Row> = rows.into_iter().map(|(_, row)| row).collect();
+    table::print(&args.format, false, &COLUMNS_OF_ALL, &rows)
+}
+
 pub(super) async fn run(project: &Project<'_>, args: &HistoryArgs) -> Result {
+    let since = args.since()?;
     if args.dismiss {
         return crate::project::dismiss::run(project).await;
     }
@@ -83,10 +154,16 @@ pub(super) async fn run(project: &Project<'_>, args: &HistoryArgs) -> Result {
         if args.format.is_empty() {
             output::line(printable::lines(&details(entry)))?;
         } else {
-            table::print(&args.format, false, &COLUMNS, &[row(entry)])?;
+            table::print(
+                &args.format,
+                false,
+                &COLUMNS,
+                &[row(entry).with("Project", name)],
+            )?;
         }
     } else {
-        let rows: Vec<Row> = history.entries.iter().map(row).collect();
+        let rows = args.rows(name, &history, since).into_iter();
+        let rows: Vec<Row> = rows.map(|(_, row)| row).collect();
         table::print(&args.format, false, &COLUMNS, &rows)?;
     }
 
@@ -157,6 +234,18 @@ fn row(entry: &DeploymentEntry) -> Row {
         .with("Verdict", &entry.verdict)
         .with("Error", &entry.error)
         .with_value("Migrations", json::to_value(&entry.migrations))
+}
+
+fn event_row(event: &ProjectEvent) -> Row {
+    let time = DeploymentEntry {
+        started_at: event.time,
+        ..DeploymentEntry::default()
+    };
+    row(&time)
+        .with("Status", &event.kind)
+        .with("Result", &event.kind)
+        .with("Deployer", &event.by)
+        .with("Description", event.description())
 }
 
 fn details(entry: &DeploymentEntry) -> String {

@@ -104,7 +104,7 @@ enum ProjectCommand {
     Stop(adjust::StopArgs),
     /// Start a stopped project
     Start(adjust::Flags),
-    /// List the deployments, or show the changes and migration output of one
+    /// List the deployments and other events, or show the changes and migration output of one
     History(history::HistoryArgs),
     /// Show or search the logs of all services, merged by time
     Logs(logs::LogsArgs),
@@ -177,6 +177,9 @@ pub(crate) async fn run(session: &Session, args: ProjectArgs) -> Result {
         ProjectCommand::Scale(args) => Box::pin(adjust::scale(project, args)).await,
         ProjectCommand::Stop(args) => Box::pin(adjust::stop(project, args)).await,
         ProjectCommand::Start(flags) => Box::pin(adjust::start(project, flags)).await,
+        ProjectCommand::History(args) if args.all => {
+            return Box::pin(history::run_for_all(session, args)).await;
+        }
         ProjectCommand::History(args) => Box::pin(history::run(project, args)).await,
         ProjectCommand::Logs(args) => Box::pin(logs::run(project, args)).await,
         ProjectCommand::Requests(args) => Box::pin(requests::run(project, args)).await,

@@ -94,11 +94,15 @@ pub(crate) fn apply(
             }
 
             // The list needs no project, but the files of one may select its cluster.
-            let mut is_list = matches!(args.command, super::ProjectCommand::Ls(_));
-            if let super::ProjectCommand::Usage(usage) = &mut args.command {
-                usage.is_of_all = flags == Flags::default();
-                is_list = usage.is_of_all;
-            }
+            let is_list = match &mut args.command {
+                super::ProjectCommand::Ls(_) => true,
+                super::ProjectCommand::History(history) => history.all,
+                super::ProjectCommand::Usage(usage) => {
+                    usage.is_of_all = flags == Flags::default();
+                    usage.is_of_all
+                }
+                _ => false,
+            };
             let (name, cluster) = match flags.resolve(target, config) {
                 Err(_) if is_list && flags.environment.is_none() => return Ok(None),
                 resolved => resolved?,

@@ -74,7 +74,10 @@ pub(super) async fn remove(api: &Client, names: &[String], only_plans: bool) -> 
         let (call, title) = if only_plans {
             (api.member_removal(name), "Plan for")
         } else {
-            (api.remove_member(name), "Removed")
+            (
+                api.remove_member(name).query("user", local_user()),
+                "Removed",
+            )
         };
         match call.await {
             Ok(effects) => {

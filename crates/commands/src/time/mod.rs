@@ -80,6 +80,10 @@ impl Range {
         }
     }
 
+    pub(crate) fn start(&self) -> Option<Timestamp> {
+        Some(self.since.as_ref()?.at.timestamp())
+    }
+
     pub(crate) fn since(&self) -> String {
         self.since
             .as_ref()

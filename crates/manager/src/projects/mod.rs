@@ -12,6 +12,7 @@ pub mod lease;
 pub mod logins;
 pub mod migrate;
 pub mod points;
+mod renames;
 pub mod settle;
 mod stack_record;
 pub mod stacks;

@@ -14,7 +14,7 @@ pub async fn set(cx: &Context, name: &str, spec: Option<MaintenanceSpec>) -> Res
         Some(spec) => cx.start_maintenance(name, spec),
         None => cx.end_maintenance(name),
     };
-    let changed = call.await?;
+    let changed = call.query("user", cx.caller.user()).await?;
 
     for warning in &changed.warnings {
         cx.note(format!("WARNING: {}", printable::one_line(warning)));

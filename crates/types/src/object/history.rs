@@ -39,6 +39,38 @@ pub struct HistoryEntry {
     pub is_rehearsal: bool,
 }
 
+/// Something else that has happened to a stack. It is stored as JSON, like a [`HistoryEntry`].
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct HistoryEvent {
+    pub at: Timestamp,
+    /// The end of a problem.
+    pub ended_at: Option<Timestamp>,
+    pub kind: EventKind,
+    /// Empty for a problem.
+    pub by: Deployer,
+    /// One line without values of the stack's settings.
+    pub text: String,
+}
+
+#[derive(
+    Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, strum::IntoStaticStr,
+)]
+#[strum(serialize_all = "lowercase")]
+pub enum EventKind {
+    Stopped,
+    Started,
+    Restarted,
+    Scaled,
+    Maintenance,
+    Access,
+    Problem,
+    /// A service was changed outside a deployment.
+    #[default]
+    #[serde(other)]
+    Changed,
+}
+
 /// The Git commit that the client reported. It is not verified.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]

@@ -2,7 +2,8 @@
 
 use maud::{Markup, html};
 use shoal_api_types::wire::{
-    Condition, DeploymentEntry, DeploymentHistory, DeploymentResult, FollowPhase, StackRow,
+    Condition, DeploymentEntry, DeploymentHistory, DeploymentResult, FollowPhase, Moment,
+    ProjectEvent, StackRow,
 };
 use shoal_project::ops::control;
 use shoal_types::object::AccessRole;
@@ -54,8 +55,9 @@ pub(super) fn recent(context: &Context) -> Markup {
 }
 
 fn list(context: &Context, history: &DeploymentHistory, count: usize) -> Markup {
-    let entries = history.entries.iter().enumerate();
-    let shown = entries.filter(|(index, entry)| *index < count || entry.is_live);
+    let is_live = |moment: &Moment| matches!(moment, Moment::Deployment(entry) if entry.is_live);
+    let moments = history.timeline().into_iter().enumerate();
+    let shown = moments.filter(|(index, moment)| *index < count || is_live(moment));
     html! {
         @if !history.modified.is_empty() {
             div.banner.warn.ruled {
@@ -67,22 +69,50 @@ fn list(context: &Context, history: &DeploymentHistory, count: usize) -> Markup 
             div.banner.warn.ruled { (Icon::WARNING) div { bdi { (phase) } } }
         }
         ul {
-            @for (index, entry) in shown {
-                @let is_open = index == 0 && (history.active.is_some() || history.is_partial);
-                li.deployment id={ "deployment-" (entry.id) } {
-                    details open[is_open] {
-                        summary { (headline(context, entry)) }
-                        div.body { (body(entry)) }
-                    }
-                    @if is_open && history.active.iter().all(|own| own.cancellation.is_empty()) {
-                        (forms::link(context, Job::Cancel, &context.location.name, "Cancel", "button quiet"))
-                    }
-                    @if entry.is_restorable && (!entry.is_live || !history.modified.is_empty()) && context.has_role(AccessRole::Deploy) {
-                        @let target = Location { number: entry.id.parse().ok(), ..View::Rollback.of(&context.location.name) };
-                        a.button.quiet href=(target) aria-label={ "Roll back to deployment " (entry.id) } {
-                            (Icon::ROLL_BACK) "Roll back"
-                        }
-                    }
+            @for (_, moment) in shown {
+                @match moment {
+                    Moment::Deployment(entry) => { (deployment(context, history, entry)) }
+                    Moment::Event(own) => { (event(context, own)) }
+                }
+            }
+        }
+    }
+}
+
+fn deployment(context: &Context, history: &DeploymentHistory, entry: &DeploymentEntry) -> Markup {
+    let is_newest = history
+        .entries
+        .first()
+        .is_some_and(|own| own.id == entry.id);
+    let is_open = is_newest && (history.active.is_some() || history.is_partial);
+    html! {
+        li.deployment id={ "deployment-" (entry.id) } {
+            details open[is_open] {
+                summary { (headline(context, entry)) }
+                div.body { (body(entry)) }
+            }
+            @if is_open && history.active.iter().all(|own| own.cancellation.is_empty()) {
+                (forms::link(context, Job::Cancel, &context.location.name, "Cancel", "button quiet"))
+            }
+            @if entry.is_restorable && (!entry.is_live || !history.modified.is_empty()) && context.has_role(AccessRole::Deploy) {
+                @let target = Location { number: entry.id.parse().ok(), ..View::Rollback.of(&context.location.name) };
+                a.button.quiet href=(target) aria-label={ "Roll back to deployment " (entry.id) } {
+                    (Icon::ROLL_BACK) "Roll back"
+                }
+            }
+        }
+    }
+}
+
+fn event(context: &Context, event: &ProjectEvent) -> Markup {
+    let (nanos, description) = (event.time.0.unwrap_or_default().0, event.description());
+    html! {
+        li.event id={ "event-" (nanos) "-" (event.text.len()) } {
+            span.subject {
+                bdi { (format::label(&event.kind)) @if !description.is_empty() { ": " (description) } }
+                span.detail {
+                    @if !event.by.is_empty() { "by " bdi { (event.by) } " · " }
+                    (context.time(event.time))
                 }
             }
         }

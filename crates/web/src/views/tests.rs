@@ -160,6 +160,11 @@ fn sample(text: &str) -> Data {
         details: Details {
             deployments: Some(Ok(wire::DeploymentHistory {
                 active: None,
+                events: vec![wire::ProjectEvent {
+                    by: text(),
+                    text: text(),
+                    ..wire::ProjectEvent::default()
+                }],
                 entries: vec![entry],
                 is_partial: false,
                 modified: vec![text()],
@@ -303,6 +308,7 @@ fn hostile_text_stays_text_and_nothing_is_inline() {
             ..Default::default()
         },
         error: Some((400, text())),
+        leftovers: text(),
         kept: Vec::new(),
         step: Step::Review(Review {
             lines: vec![text()],

@@ -143,10 +143,7 @@ fn the_requests_of_three_routers_are_counted_exactly_and_without_their_secrets()
     cluster.wait_status(0, 2, "Down");
     let partial = try_shoal(cluster.host(0), "project -p shop requests");
     refused(&partial, "node node3: it is down");
-    contains_all(
-        &partial.stdout,
-        &["/cgi-bin/orders/:id"],
-    );
+    contains_all(&partial.stdout, &["/cgi-bin/orders/:id"]);
 }
 
 #[test]

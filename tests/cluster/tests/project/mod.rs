@@ -37,5 +37,6 @@ mod rename;
 mod stop_order;
 mod takeover;
 mod teams_slow;
+mod timeline;
 mod variable_lifetime;
 mod variables;

@@ -624,10 +624,12 @@ fn routes() -> Vec<Operation> {
             .returns(204, Body::Empty),
         Operation::new("POST /swarm/stacks/{name}/maintenance", "startMaintenance")
             .doc("Answers a stack's routes with a 503 page. Waits until the routers do so.")
+            .optional::<String>("user", "The person to record in the history.")
             .accepts(json::<wire::MaintenanceSpec>())
             .returns(200, json::<wire::MaintenanceChanged>()),
         Operation::new("DELETE /swarm/stacks/{name}/maintenance", "endMaintenance")
             .doc("Ends a stack's maintenance, and waits for the routers.")
+            .optional::<String>("user", "The person to record in the history.")
             .returns(200, json::<wire::MaintenanceChanged>()),
         Operation::new("GET /swarm/stacks/{name}/responses", "getStackResponses")
             .doc("Reads each router's counts of a stack's requests and errors.")
@@ -748,6 +750,7 @@ fn access() -> Vec<Operation> {
             .returns(201, json::<wire::TokenCreated>()),
         Operation::new("DELETE /swarm/tokens/{id}", "removeToken")
             .doc("Revokes a token.")
+            .optional::<String>("user", "The person to record in the history.")
             .returns(204, Body::Empty),
         Operation::new("GET /audit", "listAuditEntries")
             .doc("Returns the newest entries of one manager's audit log.")

@@ -36,6 +36,7 @@ pub(super) fn operations() -> Vec<Operation> {
             .returns(200, json::<wire::MemberChange>()),
         Operation::new("DELETE /swarm/members/{name}", "removeMember")
             .doc("Removes a member, a person whom a group has admitted, or a token.")
+            .optional::<String>("user", "The person to record in the history.")
             .returns(200, json::<wire::MemberChange>()),
         Operation::new("POST /swarm/login", "createLogin")
             .doc("Creates a login that ends with the caller's token, or after 12 hours.")

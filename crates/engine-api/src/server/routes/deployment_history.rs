@@ -11,7 +11,8 @@ use shoal_manager::{
     },
 };
 use shoal_types::object::{
-    Deployment, HistoryEntry, HistoryResult, Lease, Sensitive, SourceCommit, kind,
+    Deployer, Deployment, EventKind, HistoryEntry, HistoryResult, Lease, Sensitive, SourceCommit,
+    kind,
 };
 
 use super::deployments::check_stack;
@@ -62,6 +63,7 @@ pub(crate) async fn list(
         is_partial: lease.is_some_and(|lease| lease.is_partial()),
         modified: Vec::new(),
         active: lease.and_then(|lease| active(&state, lease)),
+        events: events(&state, stack, &caller),
     };
 
     let mut entries = history.entries.iter_mut();
@@ -75,6 +77,33 @@ pub(crate) async fn list(
             .unwrap_or_default();
     }
     Ok(Json(history))
+}
+
+/// Only an administrator may list tokens and members, so the others see no change of access.
+fn events(state: &State, stack: &str, caller: &Caller) -> Vec<wire::ProjectEvent> {
+    let stored = deployments::events::of(state, stack).into_iter().rev();
+    let visible = stored.filter(|own| own.kind != EventKind::Access || caller.is_admin());
+    let shown = visible.map(|own| wire::ProjectEvent {
+        time: own.at.into(),
+        ended_at: wire::Time(own.ended_at),
+        kind: <&str>::from(own.kind).to_owned(),
+        by: match own.kind {
+            EventKind::Problem => String::new(),
+            _ => own.by.to_string(),
+        },
+        text: own.text,
+    });
+    shown.collect()
+}
+
+/// Returns the person of an event. `user` is the unverified name that the client has sent.
+pub(super) fn person(caller: &Caller, user: &str) -> Deployer {
+    let token = caller.token_name().unwrap_or_default().to_owned();
+    let user = match user {
+        "" if token.is_empty() => "an administrator".to_owned(),
+        user => line(user),
+    };
+    Deployer { user, token }
 }
 
 fn active(state: &State, lease: &Lease) -> Option<wire::ActiveDeployment> {

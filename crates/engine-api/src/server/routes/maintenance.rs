@@ -5,17 +5,18 @@ use std::collections::BTreeSet;
 use axum::extract::Path;
 use shoal_manager::{State, maintenance_of};
 use shoal_types::{
-    object::{MaintenanceState, NodeState, Service, project::MaintenanceMode},
+    object::{EventKind, MaintenanceState, NodeState, Service, project::MaintenanceMode},
     spec::{Cidr, Route, STACK_LABEL, pages},
 };
 
-use super::{deployments::check_stack, traffic::services_of};
+use super::{deployment_history::person, deployments::check_stack, traffic::services_of};
 use crate::{
     server::{
         access::auth::Caller,
         backend::Backend,
         body::Json,
         error::{ApiError, ApiResult},
+        query::Query,
     },
     swarm::Control,
     wire,
@@ -28,6 +29,7 @@ pub(crate) async fn start(
     backend: Backend,
     caller: Caller,
     Path(stack): Path<String>,
+    query: Query,
     Json(spec): Json<wire::MaintenanceSpec>,
 ) -> ApiResult<Json<wire::MaintenanceChanged>> {
     check_stack(&caller, "name", &stack)?;
@@ -47,6 +49,12 @@ pub(crate) async fn start(
         .flat_map(|service| gaps(&state, service, &body))
         .collect();
     Box::pin(manager.set_maintenance(&stack, Some(&body))).await?;
+    if !changed.was_on {
+        let by = person(&caller, query.text("user"));
+        manager
+            .note_event(&stack, &by, EventKind::Maintenance, "on")
+            .await;
+    }
     confirm(&manager, changed).await
 }
 
@@ -54,6 +62,7 @@ pub(crate) async fn end(
     backend: Backend,
     caller: Caller,
     Path(stack): Path<String>,
+    query: Query,
 ) -> ApiResult<Json<wire::MaintenanceChanged>> {
     check_stack(&caller, "name", &stack)?;
     let manager = backend.manager()?;
@@ -61,6 +70,12 @@ pub(crate) async fn end(
     let changed = describe(&state, &stack)?;
 
     Box::pin(manager.set_maintenance(&stack, None)).await?;
+    if changed.was_on {
+        let by = person(&caller, query.text("user"));
+        manager
+            .note_event(&stack, &by, EventKind::Maintenance, "off")
+            .await;
+    }
     confirm(&manager, changed).await
 }
 

@@ -7,7 +7,7 @@ use axum::{
 use http::{HeaderMap, StatusCode};
 use shoal_manager::{
     ControlError, State as Cluster, abandoned_tasks, inherit_from_service,
-    limit_stored_credentials, mark_restored,
+    limit_stored_credentials, mark_restored, projects::deployments::events,
 };
 use shoal_types::{
     NetworkId, TaskState,
@@ -18,6 +18,7 @@ use shoal_types::{
 };
 
 use super::{
+    deployment_history::person,
     holds,
     images::cluster::{is_substituted, is_token_build, pin_newest_build, set_origin},
     registry_auth::add_login,
@@ -356,6 +357,16 @@ pub(crate) async fn update(
         add_login(&state, &headers, Some(&service.spec), &mut spec);
         let on_hold = holds::of_update(&query)?;
         Box::pin(manager.update_service(service.id, version, spec, on_hold)).await?;
+    }
+
+    // An operation with a lease records itself.
+    let after = manager.local_state().service(&service.id).cloned();
+    if let Some(stack) = shoal_types::spec::stack_of(&service.spec.labels)
+        && backend.lease.is_none()
+        && let Some((kind, text)) = after.and_then(|after| events::of_update(service, &after))
+    {
+        let by = person(&caller, "");
+        manager.note_event(stack, &by, kind, &text).await;
     }
     Ok(Json(wire::ServiceUpdated { warnings }))
 }

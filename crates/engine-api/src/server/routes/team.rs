@@ -12,7 +12,7 @@ use shoal_types::object::{
     team::{Creator, Member, Provider},
 };
 
-use super::tokens;
+use super::{deployment_history::person, tokens};
 use crate::{
     server::{
         access::auth::Caller,
@@ -248,6 +248,20 @@ pub(crate) async fn add(
     manager
         .update_team(&|own| team::add(own, &name, &member, query.flag("replace")))
         .await?;
+
+    let by = person(&caller, query.text("user"));
+    let earlier = grant_of(&state, &name);
+    if let Some(old) = earlier
+        .as_ref()
+        .filter(|old| old.stack != member.grant.stack)
+    {
+        let text = format!("the projects of {name} have changed");
+        manager.note_access(old, &by, &text).await;
+    }
+    if earlier.as_ref() != Some(&member.grant) {
+        let text = format!("{name} has got the role {}", member.grant.role.as_str());
+        manager.note_access(&member.grant, &by, &text).await;
+    }
     Ok(Json(effects))
 }
 
@@ -261,14 +275,29 @@ pub(crate) async fn removal(
     Ok(Json(wire::MemberChange { changes, leftovers }))
 }
 
+/// Returns the access of the member or token `name`.
+fn grant_of(state: &shoal_manager::State, name: &str) -> Option<shoal_types::object::Grant> {
+    let member = state.team().and_then(|own| own.members.get(name));
+    let token = || Some(&state.get_by_name::<kind::Token>(name)?.body.grant);
+    member.map(|own| &own.grant).or_else(token).cloned()
+}
+
 pub(crate) async fn remove(
     backend: Backend,
+    caller: Caller,
     Path(name): Path<String>,
+    query: Query,
 ) -> ApiResult<Json<wire::MemberChange>> {
     let effects = removal(backend.clone(), Path(name.clone())).await?;
-    backend
-        .manager()?
-        .remove_member(&team::member_name(&name).unwrap_or(name))
-        .await?;
+    let (manager, name) = (backend.manager()?, team::member_name(&name).unwrap_or(name));
+    let grant = grant_of(&manager.local_state(), &name);
+    manager.remove_member(&name).await?;
+
+    if let Some(grant) = grant {
+        let by = person(&caller, query.text("user"));
+        manager
+            .note_access(&grant, &by, &format!("{name} was removed"))
+            .await;
+    }
     Ok(effects)
 }

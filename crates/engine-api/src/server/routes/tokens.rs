@@ -14,7 +14,9 @@ use shoal_types::{
     object::{AccessRole, Fork, Grant, NamedKind, Token, TokenState, kind, team::Creator},
 };
 
-use super::{deployments::check_text, logins, named::validated, stacks};
+use super::{
+    deployment_history::person, deployments::check_text, logins, named::validated, stacks,
+};
 use crate::{
     convert::{self, SpecError},
     server::{
@@ -23,6 +25,7 @@ use crate::{
         body::Json,
         error::{ApiError, ApiResult},
         find,
+        query::Query,
     },
     wire::{self},
 };
@@ -88,6 +91,7 @@ pub(crate) async fn create(
     let manager = backend.manager()?;
     let state = manager.basis().await?;
     let creator = creator(&state, &caller, &spec.user)?;
+    let by = person(&caller, &spec.user);
     let mut token = new_token(spec)?;
     token.extensions.creator = Some(Box::new(creator));
 
@@ -110,7 +114,14 @@ pub(crate) async fn create(
         id: token.id.to_string(),
         token: text.reveal(),
     };
+    let grant = token.body.grant.clone();
+    let text = format!(
+        "token {} has got the role {}",
+        token.name,
+        grant.role.as_str()
+    );
     manager.create_named(token.into()).await?;
+    manager.note_access(&grant, &by, &text).await;
     Ok((StatusCode::CREATED, Json(created)))
 }
 
@@ -175,7 +186,12 @@ fn new_token(spec: wire::TokenSpec) -> ApiResult<Token> {
     Ok(token)
 }
 
-pub(crate) async fn remove(backend: Backend, Path(id): Path<String>) -> ApiResult<StatusCode> {
+pub(crate) async fn remove(
+    backend: Backend,
+    caller: Caller,
+    Path(id): Path<String>,
+    query: Query,
+) -> ApiResult<StatusCode> {
     let manager = backend.manager()?;
     let state = manager.basis().await?;
     let token = find::named::<kind::Token>(&state, &id)?.clone();
@@ -187,7 +203,13 @@ pub(crate) async fn remove(backend: Backend, Path(id): Path<String>) -> ApiResul
             })
             .await?;
     } else {
+        let (grant, text) = (
+            token.body.grant.clone(),
+            format!("token {} was revoked", token.name),
+        );
         manager.remove_named(kind::Token::erase(token)).await?;
+        let by = person(&caller, query.text("user"));
+        manager.note_access(&grant, &by, &text).await;
     }
     Ok(StatusCode::NO_CONTENT)
 }

@@ -3,17 +3,18 @@
 use std::collections::BTreeMap;
 
 use shoal_raft_store::{Change, State};
-use shoal_types::labels::DEPLOYER_LABEL;
 use shoal_types::{
     Timestamp,
+    labels::DEPLOYER_LABEL,
     object::{
-        Deployer, Deployment, DeploymentState, HistoryEntry, Kind, Lease, LeaseId, LeaseState, kind,
+        Deployer, Deployment, DeploymentState, HistoryEntry, HistoryEvent, Kind, Lease, LeaseId,
+        LeaseState, kind,
     },
     spec::STACK_LABEL,
 };
 
 use super::{
-    configs,
+    configs, events,
     history::{self, LEASE_BUDGET, Outcome, RECORD_BUDGET, Report},
     records::{records, union},
 };
@@ -115,20 +116,21 @@ pub(crate) fn release(
     plain.labels.remove(shoal_types::labels::ACTION_LABEL);
     plain.labels.remove(DEPLOYER_LABEL);
     if action.is_deployment() || (action.is_recorded() && matches!(outcome, Outcome::Deployed(_))) {
-        return end(state, &plain, outcome, report, now);
+        return end(state, &plain, (outcome, report), None, now);
     }
 
     // Only what the lease has taken over from earlier deployments remains.
     (plain.body.holder, plain.body.has_written) = (deployer(lease), false);
     plain.extensions.history = history::abandoned(lease);
-    end(state, &plain, &Outcome::Undone, report, now)
+    let event = events::of_lease(state, lease);
+    end(state, &plain, (&Outcome::Undone, report), event, now)
 }
 
 fn end(
     state: &State,
     lease: &Lease,
-    outcome: &Outcome,
-    report: &Report,
+    (outcome, report): (&Outcome, &Report),
+    event: Option<HistoryEvent>,
     now: Timestamp,
 ) -> Vec<Change> {
     let newest = records(state, &lease.name).pop();
@@ -156,7 +158,10 @@ fn end(
         Outcome::Deployed(_) => super::facts::after_deployment(state, &lease.name),
         _ => earlier_facts.clone(),
     };
-    let has_news = !entries.is_empty() || recipe != earlier_recipe || facts != earlier_facts;
+    let has_news = !entries.is_empty()
+        || event.is_some()
+        || recipe != earlier_recipe
+        || facts != earlier_facts;
 
     // A record that is still a config cannot take the entries.
     let updated = newest.filter(|record| has_news && state.get(record.id).is_some());
@@ -167,6 +172,9 @@ fn end(
             record.extensions.history = history::trimmed(all, RECORD_BUDGET);
             record.extensions.recipe = recipe;
             record.extensions.facts = facts;
+            record.extensions.events = events::of(state, &lease.name);
+            record.extensions.events.extend(event);
+            events::trim(&mut record.extensions.events);
             match number {
                 Some(_) => Change::create_named(record),
                 None => Change::update_named(record.meta.version, record.into()),
@@ -233,6 +241,7 @@ pub(crate) fn record_restore(
     created.extensions.history = history::trimmed(entries, RECORD_BUDGET);
     created.extensions.recipe = super::recipe::restored(state, stack, Some(record.number));
     created.extensions.facts = super::facts::after_restore(state, stack);
+    created.extensions.events = events::of(state, stack);
 
     let mut changes = lease.map(|lease| remove(lease)).unwrap_or_default();
     changes.push(Change::create_named(created));

@@ -11,6 +11,7 @@
 
 pub mod configs;
 pub mod data;
+pub mod events;
 pub mod facts;
 mod history;
 mod lease;

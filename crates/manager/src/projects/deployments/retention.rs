@@ -35,6 +35,7 @@ pub(crate) fn maintenance(state: &State, stack: &str) -> Vec<Vec<Change>> {
         } else if has_history && has_newer_history {
             let mut record = Arc::unwrap_or_clone(record);
             record.extensions.history.clear();
+            record.extensions.events.clear();
             commands.push(vec![Change::update_named(
                 record.meta.version,
                 record.into(),

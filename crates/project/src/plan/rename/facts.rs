@@ -319,7 +319,7 @@ impl Facts {
             );
         }
         lines.push(format!(
-            "The history, logs, snapshots, backups and deploy tokens stay with {old}"
+            "The history, logs, snapshots, backups, deploy tokens and colleagues' access stay with {old}. Its alerts move"
         ));
         lines
     }

@@ -351,10 +351,42 @@ fn a_new_project_does_not_replace_the_variables_of_kept_volumes() {
 
     let before = snapshot(&host);
     contains_all(
-        &admin.post("action", &format!("{form}second")),
+        &admin.post("action", &form),
+        &["volumes of a removed project", "\"reuse\""],
+    );
+    contains_all(
+        &admin.post("action", &format!("{form}second&reuse=on")),
         &["volumes of a removed project"],
     );
     assert_eq!(snapshot(&host), before);
+}
+
+#[test]
+fn a_new_project_gets_exactly_the_values_in_its_form() {
+    let (host, provider) = server();
+    shoal(&host, "team add admin@example.com --role admin");
+    let admin = Visitor::new(&host).signed_in(&provider, "admin@example.com");
+    let git = GitServer::start(host.network(), "127.0.0.1");
+    git.write(
+        "compose.yaml",
+        &format!("services: {{web: {{{FAST}, env_file: .env, environment: {{MAIL: $MAIL}}}}}}"),
+    );
+    git.push("Start");
+
+    let form = format!("action=create&target=shop&source={}", git.url());
+    git.authorize(between(&admin.post("action", &form), "<code>", '<'));
+    let draft = format!("{form}&hidden:MAIL=&file:.env=A%3D1%0ADEBUG%3Dtrue");
+    contains_all(&admin.post("action", &draft), &["answers above: MAIL"]);
+    // A reopened form lacks the file, whose earlier content must not be used unseen.
+    contains_all(&admin.post("action", &form), &["stored variables A, DEBUG"]);
+    admin.perform(&format!(
+        "{form}&hidden:MAIL=&empty:MAIL=on&file:.env=A%3D1"
+    ));
+
+    let pid = host.wait_running("shop_web", 1)[0];
+    let environment = std::fs::read_to_string(format!("/proc/{pid}/environ")).unwrap();
+    contains_all(&environment, &["A=1\0", "MAIL=\0"]);
+    assert!(!environment.contains("DEBUG"), "{environment}");
 }
 
 #[test]

@@ -85,6 +85,8 @@ pub struct Route {
     pub hsts: Option<String>,
     /// Whether `Authorization` is removed from forwarded requests.
     pub hide_password: bool,
+    /// The host that the backends of a route with a login see. Their redirects stay on `host`.
+    pub stands_for: Option<String>,
     /// If set, this check replaces `auth`.
     pub forward_auth: Option<ForwardAuth>,
     pub rate: Option<Rate>,

@@ -303,6 +303,8 @@ impl Confinement<'_> {
                     forward_auth_page: _,
                     rate: _,
                     burst: _,
+                    // Only the stack's own tasks see that host.
+                    stands_for: _,
                 },
         } = route;
         // The router's request bypasses the `auth=` and `allow=` of the service that it asks.

@@ -190,6 +190,7 @@ fn route(service: ServiceId, assigned: &RouteAssignment, backends: Vec<Backend>)
         headers: proxy.headers.clone(),
         hsts: proxy.hsts_header(),
         hide_password: proxy.hide_password,
+        stands_for: proxy.stands_for.clone(),
         forward_auth: None,
         maintenance: None,
         rate: proxy.rate.map(|rate| Rate {

@@ -10,6 +10,7 @@ use crate::table::Route;
 /// The changes that a route makes to its responses.
 pub(crate) struct ResponseOptions {
     pub(crate) compress: bool,
+    pub(crate) is_stand_in: bool,
     headers: Vec<(HeaderName, HeaderValue)>,
     hsts: Option<HeaderValue>,
 }
@@ -17,7 +18,8 @@ pub(crate) struct ResponseOptions {
 impl ResponseOptions {
     /// Returns `None` if the route changes nothing.
     pub(crate) fn of(route: &Route) -> Option<Arc<Self>> {
-        if !route.compress && route.headers.is_empty() && route.hsts.is_none() {
+        let is_stand_in = route.stands_for.is_some();
+        if !route.compress && !is_stand_in && route.headers.is_empty() && route.hsts.is_none() {
             return None;
         }
 
@@ -28,6 +30,7 @@ impl ResponseOptions {
         };
         Some(Arc::new(Self {
             compress: route.compress,
+            is_stand_in,
             headers: route.headers.iter().filter_map(parse).collect(),
             hsts: route.hsts.as_ref().and_then(|value| value.parse().ok()),
         }))

@@ -9,7 +9,7 @@ use http::{Response, StatusCode, Version};
 use super::local::Session;
 use super::phases::{self, Trace};
 use super::response::{Reply, ResponseBody};
-use super::{checks, compress, login_cookies};
+use super::{checks, compress, login_cookies, stand_in};
 use crate::access_log::Entry;
 use crate::client::body::RequestBody;
 use crate::client::registry::{Client, OpenRequest};
@@ -57,6 +57,11 @@ pub(super) async fn handle(
     let mut reply =
         result.unwrap_or_else(|failure| refusal(&session, &head, location.as_ref().ok(), failure));
     if let Some(options) = &trace.options {
+        if let Some(location) = location.as_ref().ok().filter(|_| options.is_stand_in)
+            && trace.measurement.needs_backend
+        {
+            stand_in::confine(&mut reply.headers, &head, location.authority);
+        }
         options.set_headers(&mut reply.headers, head.secure);
         // The route's headers must not let a CDN keep the page after the maintenance.
         if failure == Some(Failure::Maintenance) {

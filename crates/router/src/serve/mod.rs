@@ -14,5 +14,6 @@ mod local;
 mod login_cookies;
 mod phases;
 mod response;
+mod stand_in;
 pub(crate) mod thread;
 mod tunnel;

@@ -17,6 +17,7 @@ use super::dispatch::{Dispatch, Step};
 use super::forward_auth::Logins;
 use super::local::Session;
 use super::response::Reply;
+use super::stand_in;
 use crate::access_log::Entry;
 use crate::client::request::{Edits, Head, Location, Outgoing};
 use crate::client::upload::Upload;
@@ -109,11 +110,16 @@ impl Request<'_, '_> {
             access::count(group, head.client, &session.local.shared.rates)?;
         }
 
-        let mut edits = Edits::default();
-        if access::needs_login(group)
-            && let Some(step) = Box::pin(self.log_in(group, generation, &mut edits)).await?
-        {
-            return Ok(step);
+        let (mut edits, mut authority) = (Edits::default(), location.authority);
+        if access::needs_login(group) {
+            if let Some(step) = Box::pin(self.log_in(group, generation, &mut edits)).await? {
+                return Ok(step);
+            }
+            let mut members = group.members.iter();
+            if let Some(original) = members.find_map(|own| own.route.stands_for.as_deref()) {
+                stand_in::disguise(head, authority, original, &mut edits);
+                authority = original;
+            }
         }
 
         if let Some((member, target)) = group.choose_redirect() {
@@ -125,7 +131,7 @@ impl Request<'_, '_> {
         self.trace.measurement.needs_backend = true;
         let outgoing = Outgoing {
             head,
-            authority: location.authority,
+            authority,
             path: &location.path,
             stripped: "",
             peer: &session.peer,

@@ -121,7 +121,8 @@ impl TaskRoute {
             name: route.name.clone(),
             port: route.port,
             ready: route.ready.clone(),
-            host: route.host.replacen('*', "ready", 1),
+            host: (route.proxy.stands_for.clone())
+                .unwrap_or_else(|| route.host.replacen('*', "ready", 1)),
             h2c: route.h2c,
             drain: route.drain.unwrap_or(Route::DRAIN),
             tls: route.proxy.tls,

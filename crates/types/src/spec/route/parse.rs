@@ -194,7 +194,7 @@ pub(super) fn is_request_path(text: &str) -> bool {
     text.starts_with('/') && text.bytes().all(is_valid) && text.len() <= MAX_PATH_BYTES
 }
 
-fn is_host_name(name: &str) -> bool {
+pub(super) fn is_host_name(name: &str) -> bool {
     let is_label = |label: &str| check_name(label).is_ok() && !label.contains('_');
     name.len() <= 253 && name.split('.').all(is_label)
 }

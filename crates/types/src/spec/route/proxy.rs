@@ -2,13 +2,16 @@
 
 use std::time::Duration;
 
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, Serializer};
 
 use super::{
     Route, RouteError,
-    parse::{invalid, is_request_path, parse_duration, parse_port, split, split_path},
+    parse::{
+        invalid, is_host_name, is_request_path, parse_duration, parse_port, split, split_path,
+    },
 };
 use crate::{
+    format::{self, FeatureLevel},
     spec::{ServiceSpec, name::check_reference},
     units,
 };
@@ -16,7 +19,7 @@ use crate::{
 const OPTIONS: &str = "one of allow=, allow-http, auth=, body=, burst=, cert=, compress, drain=, \
     forward-auth=, forward-auth-cookie=, forward-auth-header=, forward-auth-page=, \
     h2c, header=, hide-password, hsts, hsts-preload, \
-    hsts-subdomains, idle=, rate=, ready=, redirect=, share=, sticky, strip, timeout=, tls or weight=";
+    hsts-subdomains, idle=, rate=, ready=, redirect=, share=, stands-for=, sticky, strip, timeout=, tls or weight=";
 const DAY: u32 = 24 * 3600;
 const MAX_REQUESTS: u32 = 1_000_000;
 const MAX_HEADERS: usize = 32;
@@ -56,6 +59,16 @@ pub struct ProxyOptions {
     pub rate: Option<Rate>,
     /// The requests that a client may send at once; `None` selects [`Rate::requests`].
     pub burst: Option<u32>,
+    /// The host that tasks see in requests. Their redirects stay on the route's own host.
+    #[serde(skip_serializing_if = "Option::is_none", serialize_with = "stand_in")]
+    pub stands_for: Option<String>,
+}
+
+/// A router of the previous release would pass on the redirects to production.
+#[expect(clippy::ref_option, reason = "serde passes a reference to the field")]
+fn stand_in<S: Serializer>(host: &Option<String>, serializer: S) -> Result<S::Ok, S::Error> {
+    format::require_level(FeatureLevel::GUARDS);
+    host.serialize(serializer)
 }
 
 /// The service that decides whether a request is admitted.
@@ -127,6 +140,16 @@ impl ProxyOptions {
                 let error = || invalid("burst", text, "a number from 1 to 1000000");
                 self.burst = Some(parse_requests(text).ok_or_else(error)?);
             }
+            ("stands-for", Some(text)) if is_host_name(text) => {
+                self.stands_for = Some(text.to_ascii_lowercase());
+            }
+            ("stands-for", Some(text)) => {
+                return Err(invalid(
+                    "stands-for",
+                    text,
+                    "a name such as shop.example.com",
+                ));
+            }
             _ if self.headers.is_empty() => return Err(invalid("the option", option, OPTIONS)),
             _ => {
                 let expected =
@@ -147,6 +170,11 @@ impl ProxyOptions {
 }
 
 impl Route {
+    /// Returns whether these are the routes that `shoal project fork --route` creates.
+    pub fn are_stand_ins(routes: &[Self]) -> bool {
+        !routes.is_empty() && routes.iter().all(|own| own.proxy.stands_for.is_some())
+    }
+
     /// Refuses options that contradict each other or would have no effect.
     pub fn check_proxy_options(&self) -> Result<(), RouteError> {
         let proxy = &self.proxy;
@@ -167,6 +195,8 @@ impl Route {
             "allow-http needs HTTPS: remove http:// from the route"
         } else if proxy.hide_password && self.auth.is_none() {
             "hide-password needs the option auth="
+        } else if proxy.stands_for.is_some() && self.auth.is_none() {
+            "stands-for= needs the option auth="
         } else if proxy.forward_auth.is_some() && self.auth.is_some() {
             "a route can have auth= or forward-auth=, but not both"
         } else if proxy.forward_auth.is_none() && !copied.is_empty() {

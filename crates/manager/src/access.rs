@@ -98,8 +98,12 @@ pub enum Denial {
         "access denied: a fork of the stack {stack} needs a deploy token with --allow fork={stack}"
     )]
     NoFork { stack: String },
-    #[error("access denied: a fork for debugging requires the admin role")]
-    Debugging,
+    #[error(
+        "access denied: this fork needs the admin role, or a deploy token with --allow fork={stack} whose stacks include {name}"
+    )]
+    ForkName { stack: String, name: String },
+    #[error("access denied: a token can undo only its own last copy of data: ask an administrator")]
+    OtherRestore,
     #[error(
         "access denied: a token can use only its own rehearsals of its own stack: run shoal deploy --rehearse"
     )]

@@ -63,7 +63,7 @@ pub enum Allow {
     Device(String),
     /// Name this service of another stack in `forward-auth=`.
     ForwardAuth(String),
-    /// Copy this stack into previews and rehearsals, which reveals its data and secrets.
+    /// Fork this stack or copy its data, which reveals its current and earlier data and secrets.
     Fork(String),
     /// Reach the clouds' [metadata services](crate::metadata).
     Metadata,

@@ -9,6 +9,8 @@ pub const PREFIX: &str = "shoal-stack.";
 
 /// The label with the settings of `x-rehearse`.
 pub const REHEARSE_LABEL: &str = "shoal-stack.rehearse";
+/// The label with the settings of `x-copy-data`.
+pub const COPY_DATA_LABEL: &str = "shoal-stack.copy-data";
 /// The revision of a service's `pre_start` steps. On a service, it records that they have succeeded.
 pub const PRE_START_LABEL: &str = "shoal-stack.pre-start";
 /// The label that lists the keys which a service from an earlier release still runs without.

@@ -50,6 +50,7 @@ impl wire::ForkStatus {
             source: self.source.clone(),
             purpose: ForkPurpose::parse(&self.purpose).unwrap_or_default(),
             paths: self.paths.iter().map(Into::into).collect(),
+            restored_paths: self.restored_paths.iter().map(Into::into).collect(),
             empty: self.empty.iter().cloned().collect(),
             ..object::Fork::default()
         };

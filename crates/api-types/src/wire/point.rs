@@ -49,6 +49,16 @@ object! {
         user: String = "User" omitempty;
     }
 
+    /// Replaces a project's data with that of a fork which has `DataFrom`.
+    DataCopyRequest {
+        /// The name of the fork. Without it, the request undoes the last copy.
+        fork: String = "Fork" omitempty;
+        /// The IDs of the plan's hazards that are intended.
+        accept: Vec<String> = "Accept" omitempty;
+        /// The user name for the history.
+        user: String = "User" omitempty;
+    }
+
     ProjectRestorePlan {
         /// Identifies the restore in its status. Empty if it has not started.
         id: String = "ID" omitempty;

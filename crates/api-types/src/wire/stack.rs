@@ -41,6 +41,13 @@ object! {
         exclude: Vec<String> = "Exclude" omitempty;
         /// For a rehearsal: variables for the source's services.
         environment: super::Map = "Environment" omitempty;
+        /// For a rehearsal: the stack whose data the copy gets. A token needs `fork=STACK`. The
+        /// services start without tasks.
+        data_from: String = "DataFrom" omitempty;
+        /// Takes the data from the newest complete restore point up to this time.
+        at: Option<Time> = "At" omitempty;
+        /// Takes the data from the restore point with this ID.
+        point: String = "Point" omitempty;
         /// The user name for the history.
         user: String = "User" omitempty;
     }
@@ -57,6 +64,12 @@ object! {
         volumes: Vec<ForkVolume> = "Volumes";
         /// The host paths that the fork has as volumes.
         paths: Vec<String> = "Paths" omitempty;
+        /// Those of `Paths` that come from the restore point.
+        restored_paths: Vec<String> = "RestoredPaths" omitempty;
+        /// The ID of the restore point that the data comes from. Releases before 0.7.0 ignore `At`,
+        /// `Point` and `DataFrom`, so check the result of a dry run.
+        point: String = "Point" omitempty;
+        point_time: Option<Time> = "PointTime" omitempty;
         /// The source's volumes and host paths whose data was not copied.
         empty: Vec<String> = "Empty" omitempty;
         /// How the fork differs from its source.
@@ -70,7 +83,10 @@ object! {
         source: String = "Source";
         /// The hostname of the node that has both.
         node: String = "Node";
+        /// 0 for the data of a restore point.
         bytes: u64 = "Bytes";
+        /// With `DataFrom`: the volume of the source that it is prepared for.
+        replaces: String = "Replaces" omitempty;
     }
 
     /// The expiry that a deployment would give to its stack.

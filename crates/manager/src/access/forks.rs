@@ -38,8 +38,7 @@ fn is_rehearsal_of(fork: &Fork, token: &str) -> bool {
 /// Decides whether `token`, whose `grant` covers the name of `fork`, may use it.
 pub fn check_use(grant: &Grant, token: &str, fork: &Fork) -> Result<(), Denial> {
     match fork.purpose {
-        ForkPurpose::Debugging => Err(Denial::Debugging),
-        ForkPurpose::Preview => check_source(grant, &fork.source),
+        ForkPurpose::Debugging | ForkPurpose::Preview => check_source(grant, &fork.source),
         ForkPurpose::Rehearsal if is_rehearsal_of(fork, token) => Ok(()),
         ForkPurpose::Rehearsal => Err(Denial::OtherRehearsal),
     }
@@ -55,10 +54,15 @@ pub fn check_creation(
     let own = grant.stack.as_deref().unwrap_or_default();
     match purpose {
         _ if grant.role == AccessRole::Admin => Ok(()),
-        ForkPurpose::Debugging => Err(Denial::Debugging),
-        ForkPurpose::Preview if own == name && Fork::rehearsed(name).is_none() => {
+        ForkPurpose::Debugging | ForkPurpose::Preview
+            if own == name && Fork::rehearsed(name).is_none() =>
+        {
             check_source(grant, source)
         }
+        ForkPurpose::Debugging => Err(Denial::ForkName {
+            stack: source.to_owned(),
+            name: name.to_owned(),
+        }),
         ForkPurpose::Preview => Err(Denial::OtherStack {
             stack: own.to_owned(),
         }),
@@ -71,7 +75,27 @@ pub fn check_creation(
     }
 }
 
-/// Decides whether a token's previews may have the data of `source`.
+/// Decides whether `token` may put the data of `fork` into its source. Without one, it asks to
+/// undo the last restore of `stack`.
+pub fn check_copy(
+    state: &State,
+    token: &str,
+    stack: &str,
+    fork: Option<&str>,
+) -> Result<(), Denial> {
+    let Some(name) = fork else {
+        let last = state.restore_of(stack).map(|own| &own.progress);
+        let is_own = last
+            .is_some_and(|own| own.is_copy && own.undo.is_some() && own.requester.token == token);
+        return is_own.then_some(()).ok_or(Denial::OtherRestore);
+    };
+    let is_own = state
+        .fork_of(name)
+        .is_some_and(|own| is_rehearsal_of(own, token));
+    is_own.then_some(()).ok_or(Denial::OtherRehearsal)
+}
+
+/// Decides whether a token's forks may have the data of `source`.
 pub fn check_source(grant: &Grant, source: &str) -> Result<(), Denial> {
     let stack = source.to_owned();
     if grant.allow.contains(&Allow::Fork(stack.clone())) {
@@ -137,7 +161,8 @@ mod tests {
         for (source, purpose, token, expected) in [
             ("staging", Preview, "other", true),
             ("shop", Preview, "ci", false),
-            ("staging", Debugging, "ci", false),
+            ("staging", Debugging, "ci", true),
+            ("shop", Debugging, "ci", false),
             ("staging", Rehearsal, "other", false),
         ] {
             let checked = check_use(&grant("pr-*"), token, &fork(source, purpose));
@@ -146,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_creates_only_its_rehearsals_and_allowed_previews() {
+    fn a_token_creates_only_its_rehearsals_and_allowed_forks() {
         for (source, name, purpose, expected) in [
             ("pr-1", REHEARSAL, Rehearsal, true),
             ("pr-1", "blog", Rehearsal, false),
@@ -155,7 +180,8 @@ mod tests {
             ("staging", "pr-1", Preview, true),
             ("staging", "pr-2", Preview, false),
             ("shop", "pr-1", Preview, false),
-            ("staging", "pr-1", Debugging, false),
+            ("staging", "pr-1", Debugging, true),
+            ("shop", "pr-1", Debugging, false),
         ] {
             let checked = check_creation(&grant("pr-1"), source, name, purpose);
             assert_eq!(checked.is_ok(), expected, "{source} {name} {purpose:?}");

@@ -51,6 +51,8 @@ pub struct Fork {
     pub is_rehearsal: bool,
     /// The [`host_paths`] that are copied. Any other path of data starts empty.
     pub paths: BTreeSet<PathBuf>,
+    /// Those of `paths` whose files are at the top of their volume, as in a restore point.
+    pub restored_paths: BTreeSet<PathBuf>,
     /// The source's volumes and host paths that start empty.
     pub empty: BTreeSet<String>,
     pub setup: Setup,
@@ -66,6 +68,10 @@ pub struct Setup {
     pub exclude: Vec<String>,
     /// The variables that the source's services get.
     pub environment: BTreeMap<String, String>,
+    /// The stack whose data the source's services get instead of their own. They start without
+    /// tasks, because that data needs to be prepared first.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub donor: Option<String>,
 }
 
 /// The fork's objects, by the IDs of the source's. Other references stay as they are.

@@ -175,7 +175,8 @@ impl Fork {
             .iter()
             .skip(root.iter().count())
             .map(|part| part.to_string_lossy());
-        let parts: Vec<_> = std::iter::once(COPY_SUBPATH.into()).chain(below).collect();
+        let top = (!self.restored_paths.contains(root)).then(|| COPY_SUBPATH.into());
+        let parts: Vec<_> = top.into_iter().chain(below).collect();
         let mut labels = Labels::from([(LABEL.to_owned(), self.source.clone())]);
         self.relabel(&mut labels);
 

@@ -87,7 +87,9 @@ impl Fork {
         let is_among =
             |starts: &[&str], label: &str| starts.iter().any(|start| label.starts_with(start));
         labels.retain(|label, _| !is_among(DROPPED, label));
-        if !self.keeps_routes || stack_of(labels) != Some(self.name.as_str()) {
+        if !(self.keeps_routes || Route::are_stand_ins(&extensions.routes))
+            || stack_of(labels) != Some(self.name.as_str())
+        {
             labels.retain(|label, _| !is_among(OF_ROUTES, label));
             extensions.routes.clear();
         }

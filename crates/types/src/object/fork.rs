@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use strum::{EnumString, IntoStaticStr};
 
 use super::Deployer;
-use crate::{Allow, NodeId};
+use crate::{Allow, NodeId, Timestamp};
 
 /// The origin of a project that is a fork. It is stored before the fork has any data.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -27,6 +27,10 @@ pub struct Fork {
     pub volumes: BTreeMap<String, ForkedVolume>,
     /// The host paths that the fork has as volumes.
     pub paths: BTreeSet<PathBuf>,
+    /// Those of `paths` that come from a restore point.
+    pub restored_paths: BTreeSet<PathBuf>,
+    /// The ID and the time of the restore point that the data comes from.
+    pub point: Option<(String, Timestamp)>,
     /// The volumes and host paths that the request has excluded from the copy.
     pub empty: BTreeSet<String>,
     pub setup: crate::fork::Setup,
@@ -70,6 +74,7 @@ impl Fork {
             keeps_routes: self.purpose == ForkPurpose::Preview,
             is_rehearsal: self.purpose == ForkPurpose::Rehearsal,
             paths: self.paths.clone(),
+            restored_paths: self.restored_paths.clone(),
             empty: self.empty.clone(),
             setup: self.setup.clone(),
         }
@@ -117,4 +122,8 @@ pub struct ForkedVolume {
     pub node: NodeId,
     /// The size before the copy.
     pub bytes: u64,
+    /// The source's volume that this one stands for, if it has the data of a
+    /// [donor](crate::fork::Setup::donor).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replaces: Option<String>,
 }

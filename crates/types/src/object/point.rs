@@ -19,6 +19,9 @@ pub struct Point {
     pub volumes: BTreeMap<String, PointSource>,
     /// The volumes that were not captured, each with the reason.
     pub missing: BTreeMap<String, String>,
+    /// It has the data that a copy from another project has replaced, or the undo of such a copy.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub precedes_copy: bool,
 }
 
 impl Point {
@@ -103,6 +106,9 @@ pub struct RestoreProgress {
     pub undo: Option<String>,
     /// The project may be partly restored, so it must not run, even if the restore has ended.
     pub is_mixed: bool,
+    /// It copies the data of another project, or undoes that.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_copy: bool,
     pub error: Option<String>,
 }
 

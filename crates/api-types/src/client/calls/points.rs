@@ -29,6 +29,18 @@ impl Client {
             .decode()
     }
 
+    pub fn copy_data(
+        &self,
+        stack: &str,
+        request: &wire::DataCopyRequest,
+        dry_run: bool,
+    ) -> Call<wire::ProjectRestorePlan> {
+        self.post(&["swarm", "stacks", stack, "data"])
+            .flag("dryRun", dry_run)
+            .json(request)
+            .decode()
+    }
+
     pub fn project_restore_status(&self, stack: &str) -> Call<wire::ProjectRestoreStatus> {
         self.get(&["swarm", "stacks", stack, "restore"]).decode()
     }

@@ -447,6 +447,11 @@ fn points() -> Vec<Operation> {
             .with(dry_run)
             .accepts(json::<wire::ProjectRestoreRequest>())
             .returns(200, json::<wire::ProjectRestorePlan>()),
+        Operation::new("POST /swarm/stacks/{name}/data", "copyProjectData")
+            .doc("Starts a restore that gives a project the data which a fork has prepared, or undoes the last one. A token needs to have created that fork or restore.")
+            .with(dry_run)
+            .accepts(json::<wire::DataCopyRequest>())
+            .returns(200, json::<wire::ProjectRestorePlan>()),
         Operation::new("GET /swarm/stacks/{name}/restore", "getProjectRestore")
             .doc("Returns the progress or the result of the project's last restore.")
             .returns(200, json::<wire::ProjectRestoreStatus>()),

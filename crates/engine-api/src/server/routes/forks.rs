@@ -1,11 +1,13 @@
 //! The isolated copies of projects. See [`shoal_manager::projects::forks`].
 
+use std::{collections::BTreeSet, path::PathBuf};
+
 use axum::extract::Path;
 use http::StatusCode;
 use shoal_manager::{
     ControlError, State,
     access::forks::{check_creation, check_source},
-    projects::forks::Request,
+    projects::{forks::Request, points::Selector},
 };
 use shoal_types::{
     fork::Setup,
@@ -63,6 +65,14 @@ fn request(
     check_text("name", name)?;
     check_text("Source", &body.source)?;
     check_text("User", &body.user)?;
+    check_text("DataFrom", &body.data_from)?;
+    check_text("Point", &body.point)?;
+    let donor = Some(body.data_from).filter(|name| !name.is_empty());
+    let point = match (body.at, body.point) {
+        (at, id) if id.is_empty() => at.map(|at| Selector::At(at.0.unwrap_or_default())),
+        (None, id) => Some(Selector::Id(id)),
+        (Some(_), _) => return Err(invalid("Point", "set only one of Point and At")),
+    };
     let variables = body
         .environment
         .iter()
@@ -93,6 +103,7 @@ fn request(
             .try_for_each(|own| confinement.extra_copy(state, own))?;
         body.include
             .iter()
+            .chain(&donor)
             .try_for_each(|other| check_source(caller.grant(), other))?;
     }
 
@@ -107,7 +118,9 @@ fn request(
         },
         empty: body.empty,
         extra: body.extra,
+        point,
         setup: Setup {
+            donor,
             include: body.include,
             exclude: body.exclude,
             environment: body.environment,
@@ -175,7 +188,10 @@ fn show(state: &State, name: &str, fork: &Fork) -> wire::ForkStatus {
             .map(|node| node.description.hostname.clone())
             .unwrap_or_default(),
         bytes: volume.bytes,
+        replaces: volume.replaces.clone().unwrap_or_default(),
     });
+    let texts =
+        |paths: &BTreeSet<PathBuf>| paths.iter().map(|own| own.display().to_string()).collect();
 
     wire::ForkStatus {
         name: name.to_owned(),
@@ -183,11 +199,10 @@ fn show(state: &State, name: &str, fork: &Fork) -> wire::ForkStatus {
         purpose: fork.purpose.as_str().to_owned(),
         is_ready: fork.phase == ForkPhase::Ready,
         volumes: volumes.collect(),
-        paths: fork
-            .paths
-            .iter()
-            .map(|path| path.display().to_string())
-            .collect(),
+        paths: texts(&fork.paths),
+        restored_paths: texts(&fork.restored_paths),
+        point: fork.point.iter().map(|(id, _)| id.as_str()).collect(),
+        point_time: fork.point.as_ref().map(|(_, at)| (*at).into()),
         empty: fork.empty.iter().cloned().collect(),
         notes: fork.notes.clone(),
         ..wire::ForkStatus::default()

@@ -1,9 +1,12 @@
 //! The restore points of projects. See [`shoal_manager::projects::points`].
 
 use axum::extract::Path;
-use shoal_manager::projects::{
-    points::{Listed, Request, Selector},
-    stacks::is_down,
+use shoal_manager::{
+    access::forks::check_copy,
+    projects::{
+        points::{Listed, Request, Selector},
+        stacks::is_down,
+    },
 };
 use shoal_types::object::{Deployer, PointCause, RestorePhase};
 
@@ -79,22 +82,72 @@ pub(crate) async fn restore(
         is_data_only: body.data_only,
     };
 
+    start(&backend, &caller, &request, &body.accept, &query).await
+}
+
+/// Starts to replace the data of a project with that of a fork, or to undo that.
+pub(crate) async fn copy(
+    backend: Backend,
+    caller: Caller,
+    Path(stack): Path<String>,
+    query: Query,
+    Json(body): Json<wire::DataCopyRequest>,
+) -> ApiResult<Json<wire::ProjectRestorePlan>> {
+    check_stack(&caller, "name", &stack)?;
+    check_text("Fork", &body.fork)?;
+    check_text("User", &body.user)?;
+    let fork = Some(body.fork).filter(|name| !name.is_empty());
+    let token = caller.token_name().unwrap_or_default();
+    if !caller.is_admin() {
+        let state = backend.manager()?.state().await?;
+        check_copy(&state, token, &stack, fork.as_deref())?;
+    }
+
+    let request = Request {
+        stack,
+        selector: fork.map_or(Selector::Undo, Selector::Donated),
+        allows_partial: false,
+        requester: Deployer {
+            user: body.user,
+            token: token.to_owned(),
+        },
+        is_data_only: true,
+    };
+    start(&backend, &caller, &request, &body.accept, &query).await
+}
+
+async fn start(
+    backend: &Backend,
+    caller: &Caller,
+    request: &Request,
+    accepted: &[String],
+    query: &Query,
+) -> ApiResult<Json<wire::ProjectRestorePlan>> {
     let (control, mut hazards) = (backend.manager()?, Vec::new());
-    let mut plan = Box::pin(control.plan_restore(&request)).await?;
+    let mut plan = Box::pin(control.plan_restore(request)).await?;
+    if let Some(confinement) = caller.confinement() {
+        let state = control.local_state();
+        (plan.volumes.iter()).try_for_each(|own| confinement.extra_copy(&state, own))?;
+    }
     if plan.restore.is_none() {
-        hazards = restore_hazards::find(&backend, &request, &plan).await?;
+        hazards = restore_hazards::find(backend, request, &plan).await?;
         if !query.flag("dryRun") {
-            restore_hazards::check(&hazards, &body.accept)?;
-            Box::pin(control.start_restore(&request, &mut plan)).await?;
+            restore_hazards::check(&hazards, accepted)?;
+            Box::pin(control.start_restore(request, &mut plan)).await?;
         }
     }
 
+    let shown = if caller.is_admin() {
+        &plan.services[..]
+    } else {
+        &[]
+    };
     Ok(Json(wire::ProjectRestorePlan {
         id: plan.restore.map(|id| id.to_string()).unwrap_or_default(),
         point: show(plan.point),
         changes: plan.lines,
         services: plan.services.iter().map(|own| own.id.to_string()).collect(),
-        specs: restore_hazards::specs(&plan.services),
+        specs: restore_hazards::specs(shown),
         hazards: Some(hazards),
     }))
 }
@@ -119,8 +172,10 @@ fn selector(body: &wire::ProjectRestoreRequest) -> ApiResult<Selector> {
 
 pub(crate) async fn status(
     backend: Backend,
+    caller: Caller,
     Path(stack): Path<String>,
 ) -> ApiResult<Json<wire::ProjectRestoreStatus>> {
+    check_stack(&caller, "name", &stack)?;
     let control = backend.manager()?;
     let state = control.state().await?;
     let record = state.restore_of(&stack);

@@ -32,7 +32,7 @@ impl Caller for Leader {
     }
 }
 
-/// Only administrators can restore a project, so nothing is redacted.
+/// Nothing is redacted, so only an administrator may get the result.
 pub(super) fn specs(services: &[Service]) -> Vec<wire::ServiceSpec> {
     let specs = services
         .iter()

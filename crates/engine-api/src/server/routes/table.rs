@@ -185,8 +185,9 @@ pub(in crate::server) fn routes() -> Vec<Route> {
         GET    "/swarm/image-traits"                    Node,                Deploy(Filtered)  => transfer::traits;
         GET    "/swarm/stacks/{name}/points"            both(backups::slow), Admin             => points::list;
         POST   "/swarm/stacks/{name}/points"            both(backups::slow), Deploy(Filtered)  => points::create;
-        GET    "/swarm/stacks/{name}/restore"           Cluster,             Admin             => points::status;
+        GET    "/swarm/stacks/{name}/restore"           Cluster,             Deploy(Filtered)  => points::status;
         POST   "/swarm/stacks/{name}/restore"           both(backups::slow), Admin             => points::restore;
+        POST   "/swarm/stacks/{name}/data"              both(backups::slow), Deploy(Filtered)  => points::copy;
         DELETE "/swarm/stacks/{name}/restore"           both(backups::slow), Admin             => points::cancel;
         GET    "/swarm/stacks/{name}/follow"            Cluster,             Read(Filtered)    => follow::status;
         POST   "/swarm/stacks/{name}/follow"            both(backups::slow), Admin             => follow::start;

@@ -120,7 +120,7 @@ pub(super) fn of_lease(state: &State, lease: &Lease) -> Option<HistoryEvent> {
 pub fn of_update(before: &Service, after: &Service) -> Option<(EventKind, String)> {
     let (before, after) = (&before.spec, &after.spec);
     let only_scaled = ServiceSpec {
-        mode: after.mode.clone(),
+        mode: after.mode,
         ..ServiceSpec::clone(before)
     };
     if before == after {

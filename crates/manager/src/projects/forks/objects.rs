@@ -9,7 +9,7 @@ use shoal_types::{
         Fork, HistoryEntry, HistoryResult, Named, NamedKind, Network, SavedProject, Service,
         is_deployment_config,
     },
-    spec::{RestartCondition, ServiceMode, stack_of},
+    spec::{RestartCondition, ServiceMode, TaskSpec, stack_of},
 };
 
 use super::{request::Request, sources};
@@ -193,7 +193,17 @@ fn rename_services(
         let own = finished.iter().find(|task| task.service == service.id);
         // Without a saved task, a global job or a failed migration would run again.
         let mode = service.spec.mode;
-        if mode == ServiceMode::GlobalJob || (own.is_none() && has_ended(basis, service)) {
+        let has_donor = rules.setup.donor.is_some();
+        if has_donor {
+            // The services follow the donor's data.
+            let mut task = TaskSpec::clone(&service.spec.task);
+            task.placement.constraints.clear();
+            service.spec.task = task.into();
+        }
+        if has_donor
+            || mode == ServiceMode::GlobalJob
+            || (own.is_none() && has_ended(basis, service))
+        {
             service.spec.mode = if mode.is_job() {
                 ServiceMode::ReplicatedJob {
                     max_concurrent: 1,

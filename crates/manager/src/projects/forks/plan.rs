@@ -1,26 +1,29 @@
 //! Decides whether a fork may be created, and the commands that start and finish it.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, path::PathBuf};
 
 use rand::{Rng, RngExt as _};
 use shoal_raft_store::{Change, State};
 use shoal_types::{
     NodeId, Timestamp,
     object::{
-        Fork, ForkPhase, ForkPurpose, ForkedVolume, Kind, Service, kind,
+        Fork, ForkPhase, ForkPurpose, ForkedVolume, Kind, PointSource, Service, kind,
         project::{Action, Activity},
     },
     spec::{check_stack_name, stack_of},
 };
 
-use super::{exclusion::is_in_fork, objects, request::Request, sources};
+use super::{exclusion::is_in_fork, objects, request::Request, search, sources};
 use crate::{
     ClusterUsage, ControlError,
     confine::{Confinement, marked_user},
     draft::Draft,
     projects::{
         activity::{self, busy},
-        points::copies::{self, Measured, Origin, Part},
+        points::{
+            Past,
+            copies::{self, Measured, Origin, Part},
+        },
         stacks,
     },
     volumes::nodes::node_name,
@@ -33,25 +36,36 @@ pub(crate) struct Plan {
     pub(super) request: Request,
     pub(super) fork: Fork,
     pub(super) parts: Vec<Part>,
+    /// Where the restore point has the data of a part, by the part's name.
+    saved: BTreeMap<String, PointSource>,
+    /// See [`ForkedVolume::replaces`].
+    replaces: BTreeMap<String, String>,
     /// The bytes that each node had to spare when it measured the parts.
     spare: BTreeMap<NodeId, u64>,
 }
 
-/// Fails if the cluster would refuse a later step.
+/// Fails if the cluster would refuse a later step. A fork of the `past` has the objects that its
+/// source has in `state`, so the caller restores those first.
 pub(crate) fn plan(
     state: &State,
     request: Request,
+    past: Option<&Past>,
     now: Timestamp,
     rng: &mut impl Rng,
 ) -> Result<Plan, ControlError> {
     check_source(state, &request.source, now)?;
     check_setup(state, &request, now)?;
+    let paths = sources::paths(state, &request);
+    let own_past = past.filter(|_| request.setup.donor.is_none());
+    let is_restored = |path: &&PathBuf| own_past.is_some_and(|own| own.directory(path).is_some());
     let fork = Fork {
         id: rng.random(),
         source: request.source.clone(),
         purpose: request.purpose,
         creator: request.creator.clone(),
-        paths: sources::paths(state, &request),
+        restored_paths: paths.iter().filter(is_restored).cloned().collect(),
+        paths,
+        point: past.map(|own| (own.listed.id.clone(), own.listed.at)),
         empty: sources::empty(state, &request)?,
         setup: request.setup.clone(),
         ..Fork::default()
@@ -60,6 +74,8 @@ pub(crate) fn plan(
         request,
         fork,
         parts: Vec::new(),
+        saved: BTreeMap::new(),
+        replaces: BTreeMap::new(),
         spare: BTreeMap::new(),
     };
 
@@ -69,13 +85,32 @@ pub(crate) fn plan(
     }
     objects::install(&mut forecast, state, &plan.request, &plan.fork, rng)?;
 
-    plan.fork.notes = objects::notes(state, &plan.fork);
     let rules = plan.fork.rules(&plan.request.name);
-    plan.parts = sources::find(&forecast.state, &rules, &plan.request.extra, now)?;
+    let found = search::find(&forecast.state, &rules, &plan.request.extra, past, now)?;
+    if plan.fork.setup.donor.is_none() {
+        plan.fork.notes = objects::notes(state, &plan.fork);
+    }
+    plan.fork.notes.extend(found.notes);
+    plan.parts = found.parts.into_values().collect();
+    (plan.saved, plan.replaces) = (found.saved, found.replaces);
     Ok(plan)
 }
 
 impl Plan {
+    /// Returns the parts that get their current data.
+    pub(super) fn captured(&self) -> Vec<Part> {
+        let current = self
+            .parts
+            .iter()
+            .filter(|part| !self.saved.contains_key(&part.name));
+        current.cloned().collect()
+    }
+
+    /// Returns the parts that get their data from the restore point.
+    pub(super) fn restored(&self) -> impl Iterator<Item = (&Part, &PointSource)> {
+        (self.parts.iter()).filter_map(|part| Some((part, self.saved.get(&part.name)?)))
+    }
+
     /// Adds what the nodes know about the data to the record.
     pub(super) fn add_sizes(&mut self, sizes: &BTreeMap<String, Measured>) {
         for part in &self.parts {
@@ -83,6 +118,7 @@ impl Plan {
                 source: part.origin.key(),
                 node: part.node,
                 bytes: sizes.get(&part.name).map_or(0, |own| own.bytes),
+                replaces: self.replaces.get(&part.name).cloned(),
             };
             self.fork.volumes.insert(part.name.clone(), volume);
             self.spare
@@ -133,7 +169,8 @@ impl Plan {
             allow,
             ..
         } = &self.request;
-        let volumes = self.parts.iter().filter_map(|part| match &part.origin {
+        let captured = self.captured();
+        let volumes = captured.iter().filter_map(|part| match &part.origin {
             Origin::Volume(volume) => Some((
                 volume.as_str(),
                 found.get(&part.name).and_then(|own| own.stack.as_deref()),
@@ -141,7 +178,8 @@ impl Plan {
             Origin::HostPath(_) => None,
         });
 
-        for owner in self.fork.setup.include.iter().chain([source]) {
+        let others = self.fork.setup.include.iter().chain(&self.fork.setup.donor);
+        for owner in others.chain([source]) {
             for (volume, _) in volumes
                 .clone()
                 .filter(|(_, stack)| *stack != Some(owner.as_str()))
@@ -232,9 +270,9 @@ impl Plan {
 
         // The data may already have been migrated for other specs.
         let earlier = sources::members(basis, source, &self.fork.setup).map(|own| &own.spec.task);
-        if !earlier.eq(sources::members(state, source, &self.fork.setup).map(|own| &own.spec.task))
-            || check_source(state, source, now).is_err()
-        {
+        let current = sources::members(state, source, &self.fork.setup).map(|own| &own.spec.task);
+        let has_own_past = self.fork.point.is_some() && self.fork.setup.donor.is_none();
+        if !has_own_past && (!earlier.eq(current) || check_source(state, source, now).is_err()) {
             return Err(changed());
         }
 
@@ -253,12 +291,16 @@ impl Plan {
         objects::install(&mut draft, basis, &self.request, &fork, rng)?;
 
         // A volume that its node has reported only now would start empty.
-        let parts = sources::find(&draft.state, &fork.rules(name), &self.request.extra, now)?;
-        if parts
-            .iter()
-            .any(|part| !fork.volumes.contains_key(&part.name))
-        {
-            return Err(changed());
+        if fork.point.is_none() {
+            let (rules, extra) = (fork.rules(name), &self.request.extra);
+            let found = search::find(&draft.state, &rules, extra, None, now)?;
+            if found
+                .parts
+                .keys()
+                .any(|part| !fork.volumes.contains_key(part))
+            {
+                return Err(changed());
+            }
         }
         Ok(draft.into_changes())
     }
@@ -283,14 +325,33 @@ fn check_source(state: &State, source: &str, now: Timestamp) -> Result<(), Contr
 
 fn check_setup(state: &State, request: &Request, now: Timestamp) -> Result<(), ControlError> {
     let setup = &request.setup;
+    if request.point.is_some() && request.purpose != ForkPurpose::Debugging && setup.donor.is_none()
+    {
+        return Err(ControlError::invalid(
+            "At",
+            "a preview or rehearsal needs the current data",
+        ));
+    }
     if *setup == Default::default() {
         return Ok(());
     }
     if request.purpose != ForkPurpose::Rehearsal {
         return Err(ControlError::invalid(
             "Purpose",
-            "only a rehearsal can have Include, Exclude or Environment",
+            "only a rehearsal can have Include, Exclude, Environment or DataFrom",
         ));
+    }
+
+    if let Some(donor) = &setup.donor {
+        if *donor == request.source || !setup.include.is_empty() {
+            return Err(ControlError::invalid(
+                "DataFrom",
+                "the data must come from one other project. For a project's own earlier data, use shoal project restore --data-only",
+            ));
+        }
+        if request.point.is_none() {
+            check_source(state, donor, now)?;
+        }
     }
 
     for (index, stack) in setup.include.iter().enumerate() {

@@ -6,7 +6,7 @@ use shoal_types::{
     object::{Deployer, ForkPurpose, Service},
 };
 
-use crate::projects::stacks::LifetimeRequest;
+use crate::projects::{points::Selector, stacks::LifetimeRequest};
 
 #[derive(Debug, Clone)]
 pub struct Request {
@@ -19,9 +19,18 @@ pub struct Request {
     pub empty: Vec<String>,
     /// The volumes and host paths to copy although no service mounts them.
     pub extra: Vec<String>,
+    /// The restore point to take the data from, instead of the current volumes.
+    pub point: Option<Selector>,
     pub setup: shoal_types::fork::Setup,
     /// The exceptions of the creator, if that is a deploy token.
     pub allow: Option<Vec<Allow>>,
     /// Returns the specs as the record of a deployment has them, in the API's format.
     pub to_json: fn(&State, &[&Service]) -> String,
+}
+
+impl Request {
+    /// Returns the stack whose data the fork gets.
+    pub(super) fn data_source(&self) -> &str {
+        self.setup.donor.as_deref().unwrap_or(&self.source)
+    }
 }

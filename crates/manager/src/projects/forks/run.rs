@@ -12,7 +12,7 @@ use tracing::{debug, warn};
 use super::{
     plan::{self, Plan},
     request::Request,
-    sources,
+    restored, sources,
 };
 use crate::{
     Control, ControlError, Unavailable,
@@ -59,16 +59,37 @@ impl Control {
             copies::wait_for_report(&self.store, &self.hub, node, volumes).await?;
         }
 
-        let state = self.store.state();
-        let mut plan = plan::plan(&state, request, clock::now(), &mut rand::rng())?;
+        let mut past = None;
+        if let Some(selector) = request.point.clone() {
+            past = Some(
+                self.load_past(&state, request.data_source(), selector)
+                    .await?,
+            );
+        }
+
+        let mut state = self.store.state();
+        let own_past = past.as_ref().filter(|_| request.setup.donor.is_none());
+        if let Some(past) = own_past {
+            state = Arc::new(past.revive(&state, clock::now(), &mut rand::rng())?);
+        }
+        let mut plan = plan::plan(
+            &state,
+            request,
+            past.as_ref(),
+            clock::now(),
+            &mut rand::rng(),
+        )?;
         plan::check_memory(&state, &self.usage(), &plan.fork)?;
-        let sizes = copies::check_room(&self.hub, &state, &plan.parts).await?;
+        let sizes = copies::check_room(&self.hub, &state, &plan.captured()).await?;
         plan.add_sizes(&sizes);
         plan.check_space(&state, &state)?;
         plan.confine(&state, &sizes)?;
 
         let fork = plan.fork.clone();
         if !is_dry_run {
+            if let Some(past) = own_past {
+                self.load_images_of(past).await?;
+            }
             let (started, result) = oneshot::channel();
             self.hub
                 .forks
@@ -124,7 +145,8 @@ impl Control {
     }
 
     async fn fill_fork(&self, plan: &Plan, basis: &State) -> Result<(), ControlError> {
-        copies::copy(&self.store, &self.hub, &plan.request.name, &plan.parts).await?;
+        copies::copy(&self.store, &self.hub, &plan.request.name, &plan.captured()).await?;
+        restored::fill(&self.store, plan).await?;
 
         // Concurrent forks would choose the same subnets.
         let _admission = self.hub.forks.admission.lock().await;

@@ -1,4 +1,4 @@
-//! Finds the data that a fork gets copies of, and the nodes that have it.
+//! Finds the services, volumes and host paths that a request for a fork refers to.
 
 use std::{
     cmp::Reverse,
@@ -8,26 +8,17 @@ use std::{
 
 use shoal_raft_store::State;
 use shoal_types::{
-    NodeId, Slot, Timestamp,
-    fork::{self, Fork as Rules, Setup},
+    NodeId,
+    fork::{self, Setup},
     host_path,
-    object::{Fork, ForkPurpose, NodeDescription, Service, Task, TaskSlot, kind},
+    object::{ForkPurpose, Service, Task, TaskSlot},
     spec::{Mount, MountKind},
-    template::{self, Scope},
 };
 
 use super::request::Request;
 use crate::{
-    ControlError, error_chain,
-    projects::points::copies::{Origin, Part},
-    volumes::{
-        anonymous,
-        lifecycle::{self, Action},
-        mounts::next_task,
-        nodes::is_drained,
-        operations::lost_node,
-        split,
-    },
+    ControlError,
+    volumes::{nodes::is_drained, operations::lost_node, split},
 };
 
 pub(super) fn services<'a>(state: &'a State, stack: &'a str) -> impl Iterator<Item = &'a Service> {
@@ -63,7 +54,7 @@ pub(super) fn model_task<'a>(state: &'a State, service: &Service) -> Option<&'a 
 }
 
 /// Returns why `node` cannot hold a copy.
-fn unavailable(state: &State, node: NodeId) -> Option<String> {
+pub(super) fn unavailable(state: &State, node: NodeId) -> Option<String> {
     lost_node(state, node).or_else(|| {
         let drained = state.node(&node).filter(|node| is_drained(node))?;
         Some(format!("node {} is drained", drained.description.hostname))
@@ -134,13 +125,15 @@ pub(super) fn empty(state: &State, request: &Request) -> Result<BTreeSet<String>
     let (roots, mut empty) = (paths(state, request), BTreeSet::new());
     for given in &request.empty {
         let invalid = |problem: String| {
-            ControlError::invalid("Empty", format!("{given} cannot start empty: {problem}"))
+            ControlError::invalid("Empty", format!("{given} cannot be left out: {problem}"))
         };
         let found = known
             .get(&format!("{}_{given}", request.source))
             .or_else(|| known.get(given));
         // A project's files may name a volume that only their own release has.
-        if found.is_none() && request.purpose == ForkPurpose::Debugging {
+        if found.is_none()
+            && (request.purpose == ForkPurpose::Debugging || request.setup.donor.is_some())
+        {
             let names = known.into_keys().collect::<Vec<_>>().join(", ");
             return Err(invalid(format!(
                 "{} does not mount it. It mounts [{names}]",
@@ -164,7 +157,7 @@ pub(super) fn empty(state: &State, request: &Request) -> Result<BTreeSet<String>
     Ok(empty)
 }
 
-fn volume_name(mount: &Mount) -> Option<&str> {
+pub(super) fn volume_name(mount: &Mount) -> Option<&str> {
     match &mount.kind {
         MountKind::Volume { name, .. } | MountKind::PluginVolume { name, .. }
             if !name.is_empty() =>
@@ -172,230 +165,5 @@ fn volume_name(mount: &Mount) -> Option<&str> {
             Some(name)
         }
         _ => None,
-    }
-}
-
-/// Returns the copies to make. `forecast` has the services of both the source and the fork.
-pub(super) fn find(
-    forecast: &State,
-    rules: &Rules,
-    extra: &[String],
-    now: Timestamp,
-) -> Result<Vec<Part>, ControlError> {
-    let mut search = Search {
-        state: forecast,
-        rules,
-        now,
-        parts: BTreeMap::new(),
-    };
-    for root in &rules.paths {
-        search.add_path(root)?;
-    }
-    for service in members(forecast, &rules.source, &rules.setup) {
-        if let Some(copy) = forecast.service_named(&rules.rename(&service.spec.name)) {
-            search.add_service(service, copy)?;
-        }
-    }
-    for name in extra.iter().filter(|name| !rules.empty.contains(*name)) {
-        search.add_volume(name, &rules.rename(name), None)?;
-    }
-    Ok(search.parts.into_values().collect())
-}
-
-fn refusal(source: &str, reason: &str) -> ControlError {
-    ControlError::precondition(format!(
-        "cannot copy {source}: {reason}. To start without its data, use --empty or x-rehearse.empty"
-    ))
-}
-
-struct Search<'a> {
-    state: &'a State,
-    rules: &'a Rules,
-    now: Timestamp,
-    /// By their names in the fork.
-    parts: BTreeMap<String, Part>,
-}
-
-impl Search<'_> {
-    fn add_service(&mut self, service: &Service, copy: &Service) -> Result<(), ControlError> {
-        let model = model_task(self.state, service);
-        let (mut old, new) = (next_task(service, Slot(1)), next_task(copy, Slot(1)));
-        if let Some(model) = model {
-            old.slot = model.slot.clone();
-        }
-        let running = model.filter(|task| !task.status.state.is_terminal());
-
-        let mut nodes = BTreeSet::new();
-        for (from, to) in old
-            .spec
-            .container
-            .mounts
-            .iter()
-            .zip(&new.spec.container.mounts)
-        {
-            let MountKind::Volume {
-                name,
-                labels,
-                driver_options,
-                ..
-            } = &to.kind
-            else {
-                continue;
-            };
-            let target = template::expanded(name, &new, &NodeDescription::default());
-
-            // The rules give their label to host paths and to volumes that start empty.
-            let has_data = fork::source_of(labels).is_none() && driver_options.is_empty();
-            if let Some(source) = volume_name(from).filter(|_| has_data) {
-                if template::scope(name) == Scope::Task {
-                    let source = fork::resolved(&service.spec, source);
-                    return Err(refusal(&source, "its name depends on the node or the task"));
-                }
-                let source = template::expanded(source, &old, &NodeDescription::default());
-                let node =
-                    running.filter(|task| split::access(self.state, task, &source).is_some());
-                self.add_volume(&source, &target, node.and_then(|task| task.node))?;
-            }
-            if let Some(part) = self.parts.get_mut(&target) {
-                part.labels.extend(labels.clone());
-                nodes.insert(part.node);
-            }
-        }
-        if nodes.len() > 1 {
-            return Err(refusal(
-                &service.spec.name,
-                "the data that it shares with other services is on several nodes",
-            ));
-        }
-
-        self.add_anonymous(&old.anonymous_prefix(), &new.anonymous_prefix(), running)
-    }
-
-    /// Adds the newest generation of a slot's anonymous volumes.
-    fn add_anonymous(
-        &mut self,
-        old: &str,
-        new: &str,
-        running: Option<&Task>,
-    ) -> Result<(), ControlError> {
-        let reported = anonymous::copies(self.state, old).map(|(name, ..)| name);
-        let recorded = self
-            .state
-            .volumes()
-            .map(|own| &own.name)
-            .filter(|name| name.starts_with(old));
-        let Some(source) = reported.chain(recorded).max().cloned() else {
-            return Ok(());
-        };
-
-        let target = source.replacen(old, new, 1);
-        self.add_volume(&source, &target, running.and_then(|task| task.node))
-    }
-
-    /// Adds a volume, unless no task has created it yet. A task uses it on the node `used_on`.
-    fn add_volume(
-        &mut self,
-        source: &str,
-        target: &str,
-        used_on: Option<NodeId>,
-    ) -> Result<(), ControlError> {
-        let state = self.state;
-        let holders = split::holders(state, source);
-        if holders.len() > 1
-            && used_on.is_none_or(|node| !split::is_node_local(state, source, node))
-        {
-            return Err(refusal(
-                source,
-                "several nodes have different data under that name; see shoal status",
-            ));
-        }
-
-        let node = if let Some(volume) = state.volume(source) {
-            lifecycle::check(state, volume, Action::Snapshot, self.now)
-                .map_err(|error| refusal(source, &error_chain(&error)))?;
-            let exists = volume.body.must_exist()
-                || used_on.is_some()
-                || state.volume_copies(source).next().is_some();
-            volume.body.home.filter(|_| exists)
-        } else {
-            let mut any = state.volume_copies(source).map(|(node, _)| node.id);
-            let holder = holders.first().copied().filter(|_| holders.len() == 1);
-            holder.or(used_on).or_else(|| any.next())
-        };
-        node.map_or(Ok(()), |node| {
-            self.add(Origin::Volume(source.to_owned()), target, node)
-        })
-    }
-
-    /// Adds a host path, preferably from the node of a task that writes to it.
-    fn add_path(&mut self, root: &Path) -> Result<(), ControlError> {
-        let (state, rules) = (self.state, self.rules);
-        if rules.empty.iter().any(|own| root == Path::new(own)) {
-            return Ok(());
-        }
-
-        let users = members(state, &rules.source, &rules.setup).filter_map(|service| {
-            let mounts = service.spec.task.container.mounts.iter().filter(|mount| {
-                fork::path_of(&service.spec, &mount.kind).is_some_and(|own| own.starts_with(root))
-            });
-            Some((
-                mounts.map(|mount| mount.read_only).min()?,
-                model_task(state, service)?.node?,
-            ))
-        });
-        let users: BTreeSet<(bool, NodeId)> = users.collect();
-        if users.iter().filter(|(read_only, _)| !read_only).count() > 1 {
-            return Err(refusal(
-                &root.to_string_lossy(),
-                "services write to it on several nodes",
-            ));
-        }
-
-        let homes = state.get_by_name::<kind::Homes>(&rules.source);
-        let node = users
-            .first()
-            .map(|(_, node)| *node)
-            .or_else(|| homes?.body.paths.get(root)?.first().copied())
-            .or_else(|| {
-                state
-                    .nodes()
-                    .next()
-                    .filter(|_| state.nodes().count() == 1)
-                    .map(|own| own.id)
-            })
-            .ok_or_else(|| {
-                refusal(
-                    &root.to_string_lossy(),
-                    "no task has mounted it, so its node is unknown",
-                )
-            })?;
-        self.add(
-            Origin::HostPath(root.to_owned()),
-            &rules.path_volume(root),
-            node,
-        )
-    }
-
-    fn add(&mut self, origin: Origin, name: &str, node: NodeId) -> Result<(), ControlError> {
-        if let Some(reason) = unavailable(self.state, node) {
-            return Err(refusal(&origin.key(), &reason));
-        }
-
-        let part = self.parts.entry(name.to_owned()).or_insert_with(|| Part {
-            name: name.to_owned(),
-            node,
-            origin: origin.clone(),
-            labels: [(Fork::COPY_LABEL.to_owned(), origin.key())].into(),
-        });
-        if part.origin == origin {
-            return Ok(());
-        }
-        Err(refusal(
-            &origin.key(),
-            &format!(
-                "its copy would have the same name as that of {}",
-                part.origin.key()
-            ),
-        ))
     }
 }

@@ -46,6 +46,7 @@ fn request(name: &str, purpose: ForkPurpose) -> Request {
         creator: Deployer::default(),
         empty: Vec::new(),
         extra: Vec::new(),
+        point: None,
         setup: Default::default(),
         to_json: |_, _| String::new(),
     }
@@ -147,7 +148,7 @@ impl World {
     }
 
     fn start(&mut self, request: Request) -> Result<Plan, ControlError> {
-        let mut plan = plan::plan(&self.state, request, NOW, &mut self.rng)?;
+        let mut plan = plan::plan(&self.state, request, None, NOW, &mut self.rng)?;
         plan.add_sizes(&BTreeMap::new());
         self.apply(plan.start(&self.state, NOW)?);
         Ok(plan)
@@ -478,7 +479,7 @@ fn concurrent_forks_must_fit_together() {
     let mut world = World::new();
     let basis = world.state.clone();
     for (name, fits) in [("a", true), ("b", true), ("c", false)] {
-        let mut plan = plan::plan(&basis, debugging(name), NOW, &mut world.rng).unwrap();
+        let mut plan = plan::plan(&basis, debugging(name), None, NOW, &mut world.rng).unwrap();
         let size = Measured {
             bytes: 4,
             spare: 10,

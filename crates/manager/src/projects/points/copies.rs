@@ -240,7 +240,7 @@ fn requests(
 }
 
 /// Returns the epoch that the data on `node` must have.
-fn epoch_on(state: &State, source: &str, node: NodeId) -> Result<Option<u64>, String> {
+pub(super) fn epoch_on(state: &State, source: &str, node: NodeId) -> Result<Option<u64>, String> {
     if state.volume(source).is_none() {
         return Ok(None);
     }

@@ -29,7 +29,7 @@ pub(super) fn lines(state: &State, stack: &str, started: &Started) -> Vec<String
     if state.services_in_stack(stack).next().is_some() {
         lines.push("All services stop while the prepared data is put in place".to_owned());
     }
-    if crate::projects::following::is_followed(state, stack) {
+    if !started.is_copy && crate::projects::following::is_followed(state, stack) {
         lines.push(format!(
             "Automatic updates are paused until you run: shoal project -p {stack} sync --resume"
         ));

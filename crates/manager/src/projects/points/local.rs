@@ -25,6 +25,8 @@ const DEPLOYMENTS_KEPT: usize = 3;
 const DEPLOYMENT_LIFETIME: Duration = Duration::from_hours(7 * 24);
 /// Replaced states expire only by age. Trying several points must not delete the original state.
 const RESTORE_LIFETIME: Duration = Duration::from_hours(30 * 24);
+/// A nightly copy from another project would otherwise keep thirty copies of its data.
+const COPIES_KEPT: usize = 3;
 
 const DATA_TARGETS: [&str; 2] = ["/data", "/var/lib"];
 
@@ -227,9 +229,14 @@ fn expired_of_stack(mut points: Vec<&LocalPoint>, now: Timestamp) -> Vec<&LocalP
         .map(|record| record.id)
         .collect();
 
+    let copies = points
+        .iter()
+        .filter(|record| record.body.point.precedes_copy);
+    let surplus: Vec<_> = copies.skip(COPIES_KEPT).map(|record| record.id).collect();
+
     points.retain(
         |record| match (record.body.cause, now.since(record.meta.created_at)) {
-            (PointCause::Restore, age) => age > RESTORE_LIFETIME,
+            (PointCause::Restore, age) => age > RESTORE_LIFETIME || surplus.contains(&record.id),
             (_, age) => age > DEPLOYMENT_LIFETIME || !kept.contains(&record.id),
         },
     );

@@ -1,6 +1,6 @@
 //! The requests that take, list and restore the points of a project.
 
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
 use futures_util::future::join_all;
 use shoal_raft_store::{Change, ProposeError, Rejection, State};
@@ -15,7 +15,7 @@ use shoal_types::{
 };
 
 use super::{
-    capture, describe,
+    capture, describe, donation,
     local::{self, Coverage, lacks},
     project,
     restore::{self, Start},
@@ -67,10 +67,12 @@ pub struct Plan {
 }
 
 /// Everything that a restore needs of its point.
-struct Loaded {
-    point: Point,
-    project: SavedProject,
-    backup: Option<State>,
+pub(super) struct Loaded {
+    pub(super) point: Point,
+    pub(super) project: SavedProject,
+    pub(super) backup: Option<State>,
+    /// See [`Start::copy`].
+    pub(super) copy: Option<BTreeMap<String, String>>,
 }
 
 impl Loaded {
@@ -80,6 +82,7 @@ impl Loaded {
             point: &self.point,
             project: &self.project,
             backup: self.backup.as_ref(),
+            copy: self.copy.as_ref(),
             requester: request.requester.clone(),
         }
     }
@@ -175,8 +178,16 @@ impl Control {
             )));
         }
 
-        let mut listed = self.select_point(&state, request).await?;
-        let mut loaded = self.load_point(&state, stack, &listed).await?;
+        let (mut listed, mut loaded) = if let Selector::Donated(fork) = &request.selector {
+            donation::load(&state, stack, fork)?
+        } else {
+            let listed = self.select_point(&state, request).await?;
+            let loaded = self.load_point(&state, stack, &listed).await?;
+            (listed, loaded)
+        };
+        if request.is_data_only && loaded.point.precedes_copy {
+            loaded.copy = Some(BTreeMap::new());
+        }
         let saved = loaded.project.services.clone();
         let resumed = match listed.cause {
             _ if request.is_data_only => {
@@ -192,7 +203,9 @@ impl Control {
 
         let running = state
             .restore_of(stack)
-            .filter(|own| own.progress.is_active() && own.progress.point == listed.id);
+            .filter(|own| own.progress.is_active() && own.progress.point == listed.id)
+            // Each copy has other data.
+            .filter(|_| !matches!(request.selector, Selector::Donated(_)));
         let mut plan = Plan {
             restore: running.map(|record| record.id),
             point: listed,
@@ -234,20 +247,30 @@ impl Control {
         plan: &mut Plan,
     ) -> Result<(), ControlError> {
         let (stack, state) = (request.stack.as_str(), self.state().await?);
-        if let (Some(id), Some(saved), Some((node, repository))) = (
-            &plan.point.backup,
-            &plan.loaded.backup,
-            self.point_repository(&state, stack),
-        ) {
-            let images =
-                backups::points::load_images(&self.hub, node, repository, id.to_owned(), saved);
-            images
-                .await
-                .map_err(|error| unreadable(&plan.point, &error))?;
+        self.load_images(stack, &plan.point, &plan.loaded).await?;
+        if matches!(request.selector, Selector::Donated(_)) {
+            donation::capture(&self.hub, &state, &plan.loaded).await?;
         }
         self.admit_to_stack(stack, false).await?;
         plan.restore = Some(self.commit_start(&plan.loaded.start(request)).await?);
         Ok(())
+    }
+
+    /// Gives the cluster the images that only the point's backup still has.
+    pub(super) async fn load_images(
+        &self,
+        stack: &str,
+        point: &Listed,
+        loaded: &Loaded,
+    ) -> Result<(), ControlError> {
+        let repository = self.point_repository(&self.store.state(), stack);
+        let (Some(id), Some(saved), Some((node, repository))) =
+            (&point.backup, &loaded.backup, repository)
+        else {
+            return Ok(());
+        };
+        let images = backups::points::load_images(&self.hub, node, repository, id.clone(), saved);
+        images.await.map_err(|error| unreadable(point, &error))
     }
 
     async fn commit_start(&self, start: &Start<'_>) -> Result<ObjectId, ControlError> {
@@ -283,12 +306,16 @@ impl Control {
         commit(&self.store, &decide).await
     }
 
-    async fn select_point(&self, state: &State, request: &Request) -> Result<Listed, ControlError> {
+    pub(super) async fn select_point(
+        &self,
+        state: &State,
+        request: &Request,
+    ) -> Result<Listed, ControlError> {
         let (stack, now) = (request.stack.as_str(), clock::now());
 
         // A local point must not depend on the backup target.
         let is_local = match &request.selector {
-            Selector::Undo | Selector::Rollback(_) => true,
+            Selector::Undo | Selector::Rollback(_) | Selector::Donated(_) => true,
             Selector::Id(id) => local::find(state, stack, id).is_some(),
             Selector::Newest | Selector::At(_) => false,
         };
@@ -336,7 +363,7 @@ impl Control {
         join_all(checks).await;
     }
 
-    async fn load_point(
+    pub(super) async fn load_point(
         &self,
         state: &State,
         stack: &str,
@@ -350,6 +377,7 @@ impl Control {
                 point,
                 project: migrate::saved_project(state, &record.body.project),
                 backup: None,
+                copy: None,
             });
         }
 
@@ -376,6 +404,7 @@ impl Control {
             },
             project,
             backup: Some(saved),
+            copy: None,
         })
     }
 
@@ -415,7 +444,7 @@ impl Control {
 }
 
 /// Returns the objects for a restore that replaces only the volumes of `point`.
-fn current_objects(
+pub(super) fn current_objects(
     state: &State,
     stack: &str,
     point: &Point,

@@ -15,7 +15,7 @@ use shoal_raft_store::{Change, State};
 use shoal_types::{
     HistoryCause, Id, ObjectId, Timestamp, anonymous, host_path,
     object::{
-        Deployer, HistoryEntry, HistoryResult, Kind, OperationPhase, OperationSource, Point,
+        Deployer, HistoryEntry, HistoryResult, Kind, OperationPhase, OperationSource, Pause, Point,
         PointCause, PointSource, PointState, RestorePhase, RestoreProgress, RestoredVolume,
         SavedProject, Volume, VolumeState,
         project::{Action, Restore},
@@ -28,7 +28,7 @@ use super::{local, project};
 use crate::{
     control::ControlError,
     draft::Draft,
-    projects::{activity, stacks::is_down},
+    projects::{activity, following, stacks::is_down},
     volumes,
 };
 
@@ -39,6 +39,9 @@ pub(crate) struct Start<'a> {
     pub(crate) project: &'a SavedProject,
     /// The objects in the point's backup, if it is one.
     pub(crate) backup: Option<&'a State>,
+    /// Set for a copy of another project's data, and for its undo. It has the volume that holds
+    /// the snapshot for a volume of the point, if that is another one.
+    pub(crate) copy: Option<&'a BTreeMap<String, String>>,
     pub(crate) requester: Deployer,
 }
 
@@ -48,6 +51,7 @@ pub(crate) struct Started {
     pub(crate) volumes: BTreeMap<String, RestoredVolume>,
     /// The volumes of the point that will not be restored, each with the reason.
     pub(crate) missing: BTreeMap<String, String>,
+    pub(crate) is_copy: bool,
     /// The state with the restored objects.
     pub(crate) forecast: State,
 }
@@ -78,7 +82,8 @@ pub(crate) fn start(
             continue;
         }
 
-        let mut restore = volume_request(state, name, source);
+        let holder = request.copy.and_then(|all| all.get(name)).unwrap_or(name);
+        let mut restore = volume_request(state, name, holder, source);
         // After `project rm --volumes`, only the backup knows the path of a host directory.
         let saved = request.backup.and_then(|backup| backup.volume(name));
         if let Some(saved) =
@@ -120,6 +125,7 @@ pub(crate) fn start(
         volumes: volumes.clone(),
         skipped: missing.keys().cloned().collect(),
         is_mixed: failed.is_some(),
+        is_copy: request.copy.is_some(),
         undo: failed.and_then(|last| last.undo.clone()),
         ..RestoreProgress::default()
     };
@@ -133,10 +139,11 @@ pub(crate) fn start(
     if let Some(change) = state.edit_project(stack, |own| own.restore = Some(restore)) {
         draft.push(change)?;
     }
-    for change in
-        crate::projects::following::pause(&draft.state, stack, shoal_types::object::Pause::Restore)
-    {
-        draft.push(change)?;
+    // A copy leaves the services at their commit.
+    if request.copy.is_none() {
+        for change in following::pause(&draft.state, stack, Pause::Restore) {
+            draft.push(change)?;
+        }
     }
 
     Ok(Started {
@@ -144,6 +151,7 @@ pub(crate) fn start(
         id,
         volumes,
         missing,
+        is_copy: request.copy.is_some(),
         forecast: forecast.state,
     })
 }
@@ -157,8 +165,13 @@ fn check_idle(state: &State, stack: &str, now: Timestamp) -> Result<(), ControlE
     })
 }
 
-fn volume_request(state: &State, name: &str, source: &PointSource) -> volumes::Restore {
-    let volume = name.to_owned();
+fn volume_request(
+    state: &State,
+    name: &str,
+    holder: &str,
+    source: &PointSource,
+) -> volumes::Restore {
+    let volume = holder.to_owned();
     let (source, node) = match source.clone() {
         PointSource::Backup { id: snapshot } => {
             (OperationSource::Backup { volume, snapshot }, None)
@@ -315,6 +328,7 @@ fn switch(
                 id,
                 at: now,
                 missing: progress.skipped.iter().map(skipped).collect(),
+                precedes_copy: progress.is_copy,
                 ..Point::default()
             },
             cause: PointCause::Restore,

@@ -25,6 +25,8 @@ pub enum Selector {
     Undo,
     /// The last state of this deployment, or of the one before the last attempt to deploy.
     Rollback(Option<u64>),
+    /// The data that this fork has prepared. It is none of the listed points.
+    Donated(String),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -125,6 +127,7 @@ impl<'a> View<'a> {
                 self.end_of(Some(*number), &format!("the end of deployment {number}"))
             }
             Selector::Rollback(None) => self.before_last_deployment(),
+            Selector::Donated(fork) => Err(format!("has no restore point {fork:?}")),
         }
     }
 

@@ -18,7 +18,7 @@ use crate::{
     draft::Draft,
     orchestrate::stop_order,
     projects::{
-        activity, holds,
+        activity, forks, holds,
         stack_record::{check_room, epoch, expires, forget, in_progress, is_down, update},
     },
 };
@@ -214,6 +214,10 @@ pub(super) fn advance(
             .filter(|task| stack_of(&task.service_labels) == Some(stack));
         if tasks.any(|task| task.node.is_none_or(|node| !is_down(state, node))) {
             return Vec::new();
+        }
+        let fork = state.fork_of(stack);
+        if let Some(changes) = fork.and_then(|fork| forks::settle_restores(state, fork)) {
+            return changes;
         }
         for network in state
             .networks()

@@ -115,6 +115,7 @@ fn attempt(mut world: World, action: Action) -> Result<(), ControlError> {
                 point: &Point::default(),
                 project: &SavedProject::default(),
                 backup: None,
+                copy: None,
                 requester: Deployer::default(),
             };
             restore::start(state, &start, now, rng).map(drop)
@@ -128,11 +129,12 @@ fn attempt(mut world: World, action: Action) -> Result<(), ControlError> {
                 creator: Deployer::default(),
                 empty: Vec::new(),
                 extra: Vec::new(),
+                point: None,
                 setup: Default::default(),
                 allow: None,
                 to_json: |_, _| String::new(),
             };
-            forks::plan(state, fork, now, rng).map(drop)
+            forks::plan(state, fork, None, now, rng).map(drop)
         }
         _ => world.acquire(request("shop", action)).map(drop),
     }

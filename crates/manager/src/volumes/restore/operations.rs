@@ -57,7 +57,14 @@ impl Job {
             PointSource::Snapshot { node, name } if name == snapshot => Some(*node),
             _ => None,
         });
-        holder.filter(|holder| *holder != self.operation.node)
+        let in_fork = || {
+            state
+                .forks()
+                .find_map(|(_, fork)| Some(fork.volumes.get(volume)?.node))
+        };
+        holder
+            .or_else(in_fork)
+            .filter(|holder| *holder != self.operation.node)
     }
 
     /// Returns the change that records the node's answer, or `None` if the job is obsolete.

@@ -6,8 +6,8 @@ use shoal_raft_store::{Change, State};
 use shoal_types::{
     NodeId, Slot, Timestamp, host_path,
     object::{
-        Node, OperationPhase, OperationSource, Service, Task, Volume, VolumeId, VolumeOperation,
-        VolumeState,
+        Fork, Node, OperationPhase, OperationSource, Service, Task, Volume, VolumeId,
+        VolumeOperation, VolumeState,
     },
     spec::{MountKind, Protect, STACK_LABEL},
 };
@@ -188,6 +188,15 @@ fn next_tasks(state: &State, name: &str) -> Vec<Task> {
 pub(crate) fn restored_labels(state: &State, name: &str) -> BTreeMap<String, String> {
     if let Some((volume, path)) = directories::all(state).find(|(volume, _)| volume.name == name) {
         return directories::labels(state, volume, path);
+    }
+
+    // A fork has no services yet.
+    let mut forks = state.forks();
+    if let Some((fork, copy)) = forks.find_map(|(fork, own)| Some((fork, own.volumes.get(name)?))) {
+        let labels = [(STACK_LABEL, fork), (Fork::COPY_LABEL, &copy.source)];
+        return labels
+            .map(|(key, value)| (key.to_owned(), value.to_owned()))
+            .into();
     }
 
     let mut all = BTreeMap::new();

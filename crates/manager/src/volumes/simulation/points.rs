@@ -72,6 +72,7 @@ impl World {
             point: &point,
             project: &chosen.1,
             backup: None,
+            copy: None,
             requester: Default::default(),
         };
         if point.is_complete()

@@ -147,8 +147,9 @@ fn foreign_extension(path: &str, value: &Node) -> Option<String> {
 }
 
 /// The extensions that Shoal reads at the top level of a file.
-pub(super) const OWN_EXTENSIONS: [&str; 7] = [
+pub(super) const OWN_EXTENSIONS: [&str; 8] = [
     "x-auto-rollback",
+    "x-copy-data",
     "x-error-pages",
     "x-rehearse",
     "x-restore-points",
@@ -234,7 +235,12 @@ fn visit(
         }
         if matches!(
             entry.key.as_str(),
-            "x-auto-rollback" | "x-error-pages" | "x-rehearse" | "x-restore-points" | "x-updates"
+            "x-auto-rollback"
+                | "x-copy-data"
+                | "x-error-pages"
+                | "x-rehearse"
+                | "x-restore-points"
+                | "x-updates"
         ) && (!is_project || path.contains('.'))
         {
             let message = "has no effect: only shoal deploy reads it, at the top level of the file";

@@ -6,6 +6,7 @@
 mod auto_rollback;
 mod check;
 mod command_line;
+pub mod copy_data;
 mod dotenv;
 mod dotted_names;
 mod environment;

@@ -6,6 +6,7 @@ use shoal_api_types::wire::Map;
 
 use super::{
     auto_rollback::rollback_rule,
+    copy_data::CopyRule,
     fault::Faults,
     field::{Count, Field, Ignored, list_of, sections},
     node::Node,
@@ -34,6 +35,7 @@ sections! {
         configs: BTreeMap<String, FileObject> = "configs";
         include: Vec<Include> = "include" with includes;
         auto_rollback: Feature = "x-auto-rollback" with rollback_rule;
+        copy_data: CopyRule = "x-copy-data";
         rehearse: RehearsalRule = "x-rehearse";
         restore_points: PointScope = "x-restore-points";
         timeout: TimeoutRule = "x-timeout";

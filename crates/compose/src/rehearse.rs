@@ -72,7 +72,7 @@ impl Settings {
     }
 }
 
-fn command(node: &Node) -> Result<Vec<String>, Faults> {
+pub(super) fn command(node: &Node) -> Result<Vec<String>, Faults> {
     let words = match node.as_text() {
         Some(line) if !line.trim().is_empty() => ["/bin/sh", "-c", line].map(str::to_owned).into(),
         _ => list_of(node, string_or_number).unwrap_or_default(),

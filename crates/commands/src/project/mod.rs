@@ -3,11 +3,13 @@
 mod adjust;
 mod check;
 mod cluster;
+mod copy_data;
 mod dismiss;
 pub(crate) mod env;
 mod exec;
 pub(crate) mod follow;
 pub(crate) mod fork;
+mod fork_route;
 mod forward;
 pub(crate) mod hints;
 mod history;
@@ -58,6 +60,8 @@ pub(crate) struct ProjectArgs {
 enum ProjectCommand {
     /// Show the ports, pages and data of each service, and what no longer works
     Check(check::CheckArgs),
+    /// Replace a project's data with a prepared copy of another project's
+    CopyData(copy_data::CopyDataArgs),
     /// Manage the variables that the cluster stores for the project
     Env(env::EnvArgs),
     /// Make an isolated, expiring copy of the project with its data
@@ -149,6 +153,7 @@ pub(crate) async fn run(session: &Session, args: ProjectArgs) -> Result {
     let result = match &args.command {
         ProjectCommand::Ls(args) => return Box::pin(list::run(session, args)).await,
         ProjectCommand::Check(args) => Box::pin(check::run(project, args)).await,
+        ProjectCommand::CopyData(args) => Box::pin(copy_data::run(project, args)).await,
         ProjectCommand::Env(args) => Box::pin(env::run(project, args)).await,
         ProjectCommand::Fork(args) => Box::pin(fork::run(project, args)).await,
         ProjectCommand::Follow(args) => Box::pin(follow::run(project, args)).await,

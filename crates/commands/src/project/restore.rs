@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use clap::{Args, builder::NonEmptyStringValueParser};
 use jiff::{SignedDuration, Timestamp};
-use shoal_api_types::wire::{ProjectRestorePlan, ProjectRestoreRequest, RestorePoint};
+use shoal_api_types::wire::{
+    ForkRequest, ForkStatus, ProjectRestorePlan, ProjectRestoreRequest, RestorePoint, Time,
+};
 use shoal_project::{
     ops::restore,
     run::context::Context,
@@ -19,7 +21,7 @@ use crate::{
         hazards::{self, SafetyArgs},
     },
     output::{self, Columns, Row, table},
-    time::{Clock, TypedTime, display_zone},
+    time::{Clock, display_zone},
 };
 
 #[derive(Debug, Args)]
@@ -87,30 +89,8 @@ pub(super) async fn run(project: &Project<'_>, args: &RestoreArgs) -> Result {
         return output::line(format!("Cancelled the restore of {name}"));
     }
 
-    let clock = Clock::system();
-    let invalid = |error| CliError::message(format!("invalid value for --at: {error}"));
-    let time = args
-        .at
-        .as_ref()
-        .map(|text| clock.parse(text))
-        .transpose()
-        .map_err(invalid)?;
-    if let Some(time) = &time {
-        // The user who types "14:00" in the morning does not mean the newest point.
-        if time.at.timestamp() > clock.now + FUTURE_TOLERANCE {
-            return Err(CliError::message(format!(
-                "--at is {time}, which is in the future: add the day or the time zone"
-            )));
-        }
-        output::note(format!("--at is {time}"));
-    }
-
     let request = ProjectRestoreRequest {
-        at: time
-            .as_ref()
-            .map(TypedTime::to_wire)
-            .transpose()
-            .map_err(invalid)?,
+        at: args.at.as_deref().map(past_time).transpose()?,
         point: args.point.clone().unwrap_or_default(),
         undo: args.undo,
         partial: args.partial,
@@ -124,6 +104,56 @@ pub(super) async fn run(project: &Project<'_>, args: &RestoreArgs) -> Result {
         timeout: args.timeout,
     };
     Box::pin(flags.restore(&project.session.engine(), name, request)).await
+}
+
+/// Parses the value of `--at`, and shows how it was understood.
+fn past_time(text: &str) -> Result<Time> {
+    let clock = Clock::system();
+    let invalid = |error| CliError::message(format!("invalid value for --at: {error}"));
+    let time = clock.parse(text).map_err(invalid)?;
+    // The user who types "14:00" in the morning does not mean the newest point.
+    if time.at.timestamp() > clock.now + FUTURE_TOLERANCE {
+        return Err(CliError::message(format!(
+            "--at is {time}, which is in the future: add the day or the time zone"
+        )));
+    }
+    output::note(format!("--at is {time}"));
+    time.to_wire().map_err(invalid)
+}
+
+/// Describes the restore point that a fork has its data from.
+pub(super) fn origin(fork: &ForkStatus) -> Option<String> {
+    let point = RestorePoint {
+        time: fork.point_time?,
+        ..RestorePoint::default()
+    };
+    let age = human::ago(point.time.to_jiff(), Timestamp::now()).to_lowercase();
+    Some(format!(
+        "The data is from point {}, taken {} ({age})",
+        fork.point,
+        local_time(&point)
+    ))
+}
+
+/// The flags that select the restore point for a copy.
+#[derive(Debug, Args)]
+pub(super) struct PointArgs {
+    /// Use the data of the newest complete restore point up to this time (e.g. "yesterday 14:00" or "2h")
+    #[arg(long, value_name = "string", conflicts_with = "point")]
+    at: Option<String>,
+    /// Use the data of the restore point with this ID
+    #[arg(long, value_name = "string", value_parser = NonEmptyStringValueParser::new())]
+    point: Option<String>,
+}
+
+impl PointArgs {
+    pub(super) fn request(&self) -> Result<ForkRequest> {
+        Ok(ForkRequest {
+            at: self.at.as_deref().map(past_time).transpose()?,
+            point: self.point.clone().unwrap_or_default(),
+            ..ForkRequest::default()
+        })
+    }
 }
 
 /// The flags that `deploy --rollback --with-data` has too.

@@ -93,6 +93,15 @@ pub(crate) fn apply(
                 }
             }
 
+            if let super::ProjectCommand::CopyData(copy) = &args.command {
+                if flags.name.as_ref().is_some_and(|name| *name != copy.target) {
+                    return Err(CliError::message(
+                        "copy-data takes both projects as arguments: omit --project-name",
+                    ));
+                }
+                flags.name = Some(copy.target.clone());
+            }
+
             // The list needs no project, but the files of one may select its cluster.
             let is_list = match &mut args.command {
                 super::ProjectCommand::Ls(_) => true,

@@ -65,7 +65,8 @@ impl Description {
             stored,
             opened_ports(&old, &new),
             changed_files(&old, &new),
-            rehearsal_change(&old, &new),
+            rule_change(&old, &new, "x-rehearse", internals::REHEARSE_LABEL),
+            rule_change(&old, &new, "x-copy-data", internals::COPY_DATA_LABEL),
         ]
         .concat();
         let [mut old, mut new] =
@@ -171,14 +172,15 @@ pub fn port_texts<'a>(
     parts.map(text).collect()
 }
 
-fn rehearsal_change(old: &ServiceSpec, new: &ServiceSpec) -> Vec<String> {
-    let change = match [old, new].map(|spec| spec.labels.get(internals::REHEARSE_LABEL)) {
+/// Describes the change of the project's `key`, which each service has in `label`.
+fn rule_change(old: &ServiceSpec, new: &ServiceSpec, key: &str, label: &str) -> Vec<String> {
+    let change = match [old, new].map(|spec| spec.labels.get(label)) {
         [old, new] if old == new => return Vec::new(),
         [None, _] => "on",
         [_, None] => "off",
         _ => "other options",
     };
-    vec![format!("x-rehearse: {change}")]
+    vec![format!("{key}: {change}")]
 }
 
 fn opened_ports(old: &ServiceSpec, new: &ServiceSpec) -> Vec<String> {
@@ -288,6 +290,7 @@ fn changes(old: ServiceSpec, mut new: ServiceSpec, spelling: &Spelling) -> Vec<S
         spec.labels.remove(SOURCES_LABEL);
         spec.labels.remove(CHECKOUT_LABEL);
         spec.labels.remove(internals::REHEARSE_LABEL);
+        spec.labels.remove(internals::COPY_DATA_LABEL);
         spec.labels.remove(options::COMPOSE);
         spec.labels.remove(pre_start::LABEL);
         for options in spec

@@ -7,7 +7,7 @@ use shoal_api_types::{
 
 use shoal_types::labels::PREFIX as SERVICE_LABELS;
 
-pub(crate) use shoal_types::labels::REHEARSE_LABEL;
+pub(crate) use shoal_types::labels::{COPY_DATA_LABEL, REHEARSE_LABEL};
 
 /// The default time for which a new task must run for its update to succeed, in nanoseconds.
 pub(crate) const MONITOR: i64 = 5_000_000_000;

@@ -5,6 +5,7 @@ pub mod adopt;
 mod apply;
 pub mod backup;
 pub mod control;
+pub mod copy_data;
 pub mod deploy;
 pub mod follow;
 pub mod images;

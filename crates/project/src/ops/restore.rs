@@ -106,53 +106,40 @@ pub async fn apply(
     }
 
     let hazards = &restore.hazards;
-    let working = until_working(cx, name, &plan.services, consent, hazards, timeout, quiet);
+    let way_back =
+        format!("To return to the replaced state: shoal project -p {name} restore --undo");
+    let working = async {
+        until_running(cx, name, &plan.services, timeout, quiet).await?;
+        let concluded = checks::after_change(cx, name, consent, hazards, Some(way_back), quiet);
+        let concluded = Box::pin(concluded).await;
+        concluded.map_err(|error| error.wrap("The restore has finished, but ", ""))
+    };
     tokio::select! {
         result = Box::pin(working) => result,
         error = interruption => Err(error),
     }
 }
 
-async fn until_working(
+pub(super) async fn until_running(
     cx: &Context,
     name: &str,
     services: &[String],
-    consent: &Safety,
-    hazards: &[Hazard],
     timeout: Duration,
     quiet: bool,
 ) -> Result {
-    let problems = ready::until_running(
-        cx,
-        services,
-        false,
-        timeout,
-        &mut *cx.board(Channel::Notes, quiet),
-    )
-    .await?;
-    if !problems.is_empty() {
-        return Err(Error::message(format!(
-            "{name} was restored, but it is not ready:\n  {}",
-            problems.join("\n  ")
-        )));
+    let mut board = cx.board(Channel::Notes, quiet);
+    let problems = ready::until_running(cx, services, false, timeout, &mut *board).await?;
+    if problems.is_empty() {
+        return Ok(());
     }
-
-    let way_back =
-        format!("To return to the replaced state: shoal project -p {name} restore --undo");
-    let concluded = Box::pin(checks::after_change(
-        cx,
-        name,
-        consent,
-        hazards,
-        Some(way_back),
-        quiet,
-    ))
-    .await;
-    concluded.map_err(|error| error.wrap("The restore has finished, but ", ""))
+    Err(Error::message(format!(
+        "{name} was restored, but it is not ready:\n  {}",
+        problems.join("\n  ")
+    )))
 }
 
 /// Returns the status of the restore `id` when it has ended.
-async fn wait(
+pub(super) async fn wait(
     cx: &Context,
     name: &str,
     id: &str,

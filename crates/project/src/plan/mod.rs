@@ -4,6 +4,7 @@ pub mod adjust;
 pub mod completed;
 pub(crate) mod conflicts;
 pub(crate) mod convergence;
+pub(crate) mod copy_data;
 pub(crate) mod decide;
 pub mod differences;
 pub(crate) mod digests;

@@ -92,7 +92,7 @@ impl Context {
         }
     }
 
-    pub(super) fn muted(&self) -> Self {
+    pub(crate) fn muted(&self) -> Self {
         Self {
             reporter: Rc::new(Silent),
             ..self.clone()

@@ -1,10 +1,10 @@
 //! Requests a fork, and waits for its data. The leader makes the copy.
 
-use std::time::Duration;
+use std::{convert::Infallible, time::Duration};
 
-use shoal_api_types::wire::{ErrorCode, ForkRequest, ForkStatus};
+use shoal_api_types::wire::{ErrorCode, ForkRequest, ForkStatus, ForkVolume};
 use shoal_types::object::{Fork, ForkPurpose};
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep, timeout};
 
 use super::{context::Context, retry::retry, wait::Wait};
 use crate::{
@@ -16,6 +16,8 @@ use crate::{
 };
 
 const POLL: Duration = Duration::from_millis(100);
+
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 const BUSY_POLL: Duration = Duration::from_secs(2);
 
@@ -30,11 +32,37 @@ pub fn print_plan(cx: &Context, plan: &ForkStatus) -> Result {
         plan.source
     ))?;
     for volume in &plan.volumes {
-        let size = human::size(volume.bytes, 3);
+        let size = size_of(plan, volume);
         let line = format!("copy {} ({size}) on {}", volume.source, volume.node);
         cx.line(format!("  {}", printable::one_line(&line)))?;
     }
     print_notes(cx, plan)
+}
+
+/// Only the node of a restore point knows its size.
+pub(crate) fn size_of(plan: &ForkStatus, volume: &ForkVolume) -> String {
+    if volume.bytes == 0 && !plan.point.is_empty() {
+        return format!("from point {}", plan.point);
+    }
+    human::size(volume.bytes, 3)
+}
+
+/// Returns what `request` would copy. From then on, it names the restore point that was found,
+/// because a newer one may appear.
+pub async fn plan(cx: &Context, name: &str, request: &mut ForkRequest) -> Result<ForkStatus> {
+    let plan = creator(cx, name, request)
+        .create_fork(name, request, true)
+        .await?;
+
+    let wants_point = request.at.is_some() || !request.point.is_empty();
+    let has_donor = plan.volumes.iter().any(|own| !own.replaces.is_empty());
+    if wants_point == plan.point.is_empty() || has_donor == request.data_from.is_empty() {
+        return Err(Error::message(
+            "copying earlier data, or that of another project, needs release 0.7.0 on the managers: upgrade them",
+        ));
+    }
+    (request.at, request.point) = (None, plan.point.clone());
+    Ok(plan)
 }
 
 pub fn print_notes(cx: &Context, status: &ForkStatus) -> Result {
@@ -68,14 +96,15 @@ pub async fn wait(cx: &Context, name: &str) -> Result<ForkStatus> {
         .await
 }
 
-async fn start(cx: &Context, name: &str, request: &ForkRequest) -> Result {
-    // A token can select its rehearsal only once that exists.
+/// A token can select its rehearsal only once that exists.
+fn creator(cx: &Context, name: &str, request: &ForkRequest) -> Context {
     let is_rehearsal = request.purpose == ForkPurpose::Rehearsal.as_str();
-    let creator = cx.for_stack(if is_rehearsal {
-        request.source.as_str()
-    } else {
-        name
-    });
+    cx.for_stack(if is_rehearsal { &request.source } else { name })
+}
+
+async fn start(cx: &Context, name: &str, request: &ForkRequest) -> Result {
+    let is_rehearsal = request.purpose == ForkPurpose::Rehearsal.as_str();
+    let creator = creator(cx, name, request);
     let is_started = |own: ForkStatus| {
         own.source == request.source && own.error.is_empty() && (is_rehearsal || !own.is_ready)
     };
@@ -115,10 +144,35 @@ pub async fn read(cx: &Context, name: &str) -> Result<ForkStatus> {
     )))
 }
 
+/// Keeps the fork of a rehearsal. Errors are ignored, because its user notices when it has expired.
+pub(crate) async fn renew(cx: &Context, name: &str) -> Infallible {
+    loop {
+        sleep(Fork::RENEWAL).await;
+        let _ = timeout(REQUEST_TIMEOUT, cx.renew_fork(name)).await;
+    }
+}
+
+/// Starts the removal of the fork, if it exists. After an error, it expires.
+pub(crate) async fn remove(cx: &Context, name: &str, source: &str) {
+    let removal = async {
+        if cx
+            .fork_status(name)
+            .await
+            .is_ok_and(|status| status.source == source)
+        {
+            let _ = cx.remove_stack(name).await;
+        }
+    };
+    let _ = timeout(REQUEST_TIMEOUT, removal).await;
+}
+
 pub fn summary(status: &ForkStatus) -> String {
     let bytes: u64 = status.volumes.iter().map(|volume| volume.bytes).sum();
     let mut size = human::size(bytes, 3);
     size.insert(size.trim_end_matches(char::is_alphabetic).len(), ' ');
+    if !status.point.is_empty() {
+        size = format!("from point {}", status.point);
+    }
 
     let empty = match &status.empty[..] {
         [] => String::new(),

@@ -125,7 +125,7 @@ impl<'a> Rollout<'a> {
     }
 
     /// Shows the output of migrations while they run.
-    pub(super) fn with_output(mut self, mask: Mask) -> Self {
+    pub(crate) fn with_output(mut self, mask: Mask) -> Self {
         if let Some(watch) = self.watch.as_mut().filter(|_| !self.quiet) {
             watch.show_output(mask);
         }

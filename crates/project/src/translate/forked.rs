@@ -11,6 +11,7 @@ use crate::{
     error::Result,
     model::{
         desired::Desired,
+        existing::Existing,
         program::Image,
         spec::{self, holds_data, mounts},
     },
@@ -20,7 +21,7 @@ use crate::{
 pub(crate) fn apply(
     desired: &mut Desired,
     fork: &Fork,
-    existing: &[NetworkInspect],
+    existing: &Existing,
 ) -> Result<Vec<String>> {
     desired.external.clear();
     desired.mounted.clear();
@@ -39,6 +40,13 @@ pub(crate) fn apply(
         spec.labels
             .extend(service.spec.labels.remove_entry(options::GROUP_WITH));
 
+        // The files know nothing of the address from `project fork --route`.
+        if let Some(old) = existing.service(&spec.name).filter(|_| !fork.keeps_routes) {
+            let routes = options::route_labels(&old.spec.labels);
+            spec.labels
+                .extend(routes.map(|(key, route)| (key.clone(), route.clone())));
+        }
+
         let pairs = mounts(&service.spec).iter().zip(mounts(&spec));
         notes.extend(
             pairs
@@ -50,7 +58,7 @@ pub(crate) fn apply(
                     )
                 }),
         );
-        for network in missing_networks(fork, &spec, existing)? {
+        for network in missing_networks(fork, &spec, &existing.networks)? {
             if desired
                 .networks
                 .iter()
@@ -96,8 +104,12 @@ pub(crate) fn restore_binds(spec: &mut ServiceSpec, fork: &Fork) {
             .find(|root| fork.path_volume(root) == mount.source)
         {
             let subpath = mount.volume_options.take().unwrap_or_default().subpath;
-            let below = subpath.strip_prefix(COPY_SUBPATH).unwrap_or_default();
-            mount.source = format!("{}{below}", root.display());
+            let below = if fork.restored_paths.contains(root) {
+                &format!("/{subpath}")
+            } else {
+                subpath.strip_prefix(COPY_SUBPATH).unwrap_or_default()
+            };
+            mount.source = format!("{}{}", root.display(), below.trim_end_matches('/'));
             "bind".clone_into(&mut mount.kind);
         }
     }

@@ -9,6 +9,7 @@ pub(crate) mod builds;
 pub(crate) mod carry;
 pub(crate) mod checkout;
 pub mod convert;
+pub(crate) mod copy_data;
 pub mod defaults;
 pub(crate) mod dependencies;
 pub(crate) mod dormant;

@@ -9,8 +9,8 @@ use shoal_compose::Loaded;
 use shoal_types::fork::Fork;
 
 use super::{
-    adapt, addresses, after_migration, build_order, builds, carry, checkout, defaults, file_modes,
-    forked,
+    adapt, addresses, after_migration, build_order, builds, carry, checkout, copy_data, defaults,
+    file_modes, forked,
     isolation::{self, facts},
     labels, migrated, one_shot,
     paths::{self, Uploads, earlier::Earlier},
@@ -71,6 +71,7 @@ pub fn translate(loaded: &mut Loaded, facts: &Facts, options: &Options) -> Resul
         .as_ref()
         .map(|earlier| paths::apply(loaded, stack, earlier));
     rehearse::store(loaded, stack, &mounted);
+    copy_data::store(loaded, stack, &mounted);
     if facts
         .paths
         .as_ref()
@@ -127,7 +128,7 @@ pub fn translate(loaded: &mut Loaded, facts: &Facts, options: &Options) -> Resul
         loaded
             .report
             .notices
-            .extend(forked::apply(&mut desired, fork, &existing.networks)?);
+            .extend(forked::apply(&mut desired, fork, existing)?);
         loaded.report.plan_notes.extend(forked::keep_secrets(
             &mut desired,
             fork,

@@ -16,7 +16,7 @@ pub(crate) const KEY: &str = "x-rehearse";
 const MAX_LABEL: usize = 4 << 10;
 
 /// For each local path, the key of a service that mounts it, and the target.
-type MountedPaths = BTreeMap<PathBuf, (String, String)>;
+pub(crate) type MountedPaths = BTreeMap<PathBuf, (String, String)>;
 
 /// Must be called before the project's paths become volumes or paths of a node.
 pub(crate) fn mounted_paths(loaded: &Loaded) -> MountedPaths {
@@ -35,7 +35,7 @@ pub(crate) fn mounted_paths(loaded: &Loaded) -> MountedPaths {
 }
 
 /// Returns the volume or host path that an entry of `empty` stands for, if it has any data.
-fn empty_source(
+pub(super) fn empty_source(
     entry: &str,
     loaded: &Loaded,
     stack: &Stack<'_>,
@@ -139,23 +139,33 @@ pub(crate) fn store(loaded: &mut Loaded, stack: &Stack<'_>, mounted: &MountedPat
         }
     }
 
-    let label = serde_json::json!(settings).to_string();
-    if label.contains(PLACEHOLDER) {
+    store_label(
+        loaded,
+        KEY,
+        REHEARSE_LABEL,
+        &serde_json::json!(settings).to_string(),
+    );
+}
+
+/// Gives each service the `label` with the JSON of the project's `key`.
+pub(super) fn store_label(loaded: &mut Loaded, key: &str, label: &str, json: &str) {
+    if json.contains(PLACEHOLDER) {
         loaded.report.problem(
-            &[KEY],
+            &[key],
             "cannot use a stored secret: write $$NAME to read the service's environment",
         );
     }
-    if label.len() > MAX_LABEL {
-        loaded
-            .report
-            .problem(&[KEY], "is larger than 4 KiB: move the check into a script");
+    if json.len() > MAX_LABEL {
+        loaded.report.problem(
+            &[key],
+            "is larger than 4 KiB: move its commands into a script",
+        );
     }
     for service in loaded.project.services.0.values_mut() {
         service
             .deploy
             .labels
-            .insert(REHEARSE_LABEL.to_owned(), label.clone());
+            .insert(label.to_owned(), json.to_owned());
     }
 }
 

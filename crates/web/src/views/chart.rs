@@ -209,6 +209,7 @@ mod tests {
             now: 1005,
             step: 10,
             points: points.to_vec(),
+            marks: Vec::new(),
         }
     }
 

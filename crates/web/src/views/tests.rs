@@ -170,6 +170,21 @@ fn sample(text: &str) -> Data {
                 modified: vec![text()],
             })),
             follow: Some(following(&text())),
+            requests: Some(Ok(wire::ProjectRequests {
+                paths: vec![wire::PathRequests {
+                    service: text(),
+                    path: text(),
+                    ..Default::default()
+                }],
+                failed: vec![wire::RequestSample {
+                    service: text(),
+                    path: text(),
+                    id: text(),
+                    ..Default::default()
+                }],
+                missing: vec![text()],
+                ..Default::default()
+            })),
             variables: [(text(), true)].into(),
             pending_variables: [text()].into(),
             reverted: vec![text()],

@@ -11,7 +11,7 @@ mod tests;
 pub(crate) mod trial;
 pub(crate) mod verdict;
 
-use std::{cell::RefCell, convert::Infallible, time::Duration};
+use std::cell::RefCell;
 
 use futures_util::FutureExt as _;
 use shoal_api_types::{
@@ -24,7 +24,6 @@ use shoal_types::{
     object::{Fork, ForkPurpose},
     unattended::Outcome,
 };
-use tokio::time::{sleep, timeout};
 
 use self::{
     trial::{say, state::Trial},
@@ -40,8 +39,6 @@ use crate::{
     plan::{differences::changed, rehearsal::Decision},
     translate::rehearse::is_included,
 };
-
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Announces the decision, and returns the settings if `plan` is to be rehearsed.
 pub(crate) async fn prepare(
@@ -100,7 +97,7 @@ pub(crate) async fn run(production: &Transaction<'_>, settings: &Settings) -> Re
         let result = attempt(production, settings, &cx, &name, &mask)
             .boxed_local()
             .await;
-        remove(&cx, &name, source).await;
+        fork::remove(&cx, &name, source).await;
         if let Err(error) = record(production, &result, &mask).boxed_local().await {
             production.submitter.cx.note(format!(
                 "WARNING: failed to add the rehearsal to the history: {error}"
@@ -112,7 +109,7 @@ pub(crate) async fn run(production: &Transaction<'_>, settings: &Settings) -> Re
     let result = tokio::select! {
         biased;
         error = cx.caller.cancellation() => {
-            remove(&cx, &name, source).await;
+            fork::remove(&cx, &name, source).await;
             production.submitter.cx.note(format!("\nInterrupted. {source} was not changed."));
             return Err(error);
         }
@@ -162,6 +159,7 @@ async fn attempt(
             .chain(foreign)
             .collect(),
         environment: settings.environment.clone(),
+        donor: None,
     };
 
     let request = ForkRequest {
@@ -220,30 +218,8 @@ async fn attempt(
     };
     tokio::select! {
         result = trial.run().boxed_local() => result,
-        never = renew(cx, name) => match never {},
+        never = fork::renew(cx, name) => match never {},
     }
-}
-
-/// Errors are ignored, because the trial notices when the fork has expired.
-async fn renew(cx: &Context, name: &str) -> Infallible {
-    loop {
-        sleep(Fork::RENEWAL).await;
-        let _ = timeout(REQUEST_TIMEOUT, cx.renew_fork(name)).await;
-    }
-}
-
-/// Starts the removal of the fork, if it exists. After an error, it expires.
-async fn remove(cx: &Context, name: &str, source: &str) {
-    let removal = async {
-        if cx
-            .fork_status(name)
-            .await
-            .is_ok_and(|status| status.source == source)
-        {
-            let _ = cx.remove_stack(name).await;
-        }
-    };
-    let _ = timeout(REQUEST_TIMEOUT, removal).await;
 }
 
 /// Adds the rehearsal to production's history, under a lease that changes nothing.

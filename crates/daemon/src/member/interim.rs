@@ -55,7 +55,7 @@ impl Member {
         (!validity.contains(now)).then(|| {
             format!(
                 "This node's certificate is valid from {validity}, but its clock says {}. Correct the \
-                 clock, or see \"A node certificate has expired\" in docs/node-recovery.md",
+                 clock, or see \"A node certificate has expired\" in docs/recover.md",
                 Utc(now)
             )
         })

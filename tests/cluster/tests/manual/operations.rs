@@ -12,6 +12,7 @@ fn page(heading: &str) -> Runbook {
         UPGRADE => "docs/upgrade.md",
         "Back up the managers"
         | "Restore the managers"
+        | "Replace a dead manager"
         | "Come back from the loss of the quorum" => "docs/recover.md",
         "Rotate the join tokens" => "docs/keys.md",
         _ => "docs/operations.md",
@@ -215,10 +216,10 @@ fn a_rolling_upgrade_does_not_restart_tasks_or_lose_requests() {
 #[test]
 fn every_block_of_the_operations_guides_has_a_test() {
     for (name, blocks) in [
-        ("operations", 11),
+        ("operations", 9),
         ("keys", 4),
         ("backup", 9),
-        ("recover", 5),
+        ("recover", 7),
     ] {
         let page = Runbook::read(&format!("docs/{name}.md")).unwrap();
         assert_eq!(

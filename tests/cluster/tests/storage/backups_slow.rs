@@ -80,7 +80,7 @@ fn users_can_back_up_and_restore_volumes_as_documented() {
     let files = sh("shoal --context drill exec shop_db cat /data/rows /anonymous/log");
     assert_eq!(files, "order\nstart\nstart\n");
 
-    follow("Use a backup");
+    follow("Restore a volume");
     let rows = || servers.try_sh("shoal exec shop_db cat /data/rows").stdout;
     wait_for("the restored file", rows, |rows| rows == "order\n");
 }

@@ -54,12 +54,12 @@ pub(super) fn sections() -> Vec<Section> {
         },
         Section {
             title: "Snapshots and restores",
-            guides: "See [restoring a volume](restore.md).",
+            guides: "See [restoring a volume](backup.md#restore-a-volume).",
             operations: snapshots(),
         },
         Section {
             title: "Restore points",
-            guides: "See [restoring a project](restore.md#restore-a-project).",
+            guides: "See [restoring a project](backup.md#restore-a-project).",
             operations: points(),
         },
         Section {

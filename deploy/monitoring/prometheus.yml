@@ -1,4 +1,4 @@
-# Scrapes every node of a Shoal cluster. See docs/metrics.md.
+# Scrapes every node of a Shoal cluster. See docs/monitoring.md.
 #
 # Prometheus must run on a manager, and every daemon needs --metrics-addr with port 9323.
 global:

@@ -161,7 +161,8 @@ fn the_github_workflow_passes_actionlint() {
 
 #[test]
 fn the_documented_commands_send_alerts_to_a_webhook() {
-    let [alert, heartbeat] = examples("docs/alerts.md");
+    // `pages` runs the first block.
+    let [_, alert, heartbeat] = examples("docs/monitoring.md");
     let mut host = Host::local();
     let receiver = Webhook::start(host.network()).unwrap();
     let url = |path: &str| format!("http://127.0.0.1:{}{path}", receiver.port());

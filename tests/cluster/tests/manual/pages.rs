@@ -256,6 +256,7 @@ fn networks(host: &mut Host) {
     ));
 }
 
+/// The page's other blocks need a webhook, so `guides` runs them.
 fn monitoring(host: &mut Host) {
     let mut page = Reading::open("docs/monitoring.md");
     let steps: &[Step] = &[(
@@ -268,7 +269,6 @@ fn monitoring(host: &mut Host) {
         ],
     )];
     page.follow(host, &[], steps);
-    page.close();
 }
 
 fn logs(host: &mut Host) {
@@ -410,7 +410,6 @@ fn every_reference_in_the_manual_points_to_something_that_exists() {
     let run = [
         "README.md",
         "docs/access.md",
-        "docs/alerts.md",
         "docs/backup.md",
         "docs/certificates.md",
         "docs/ci.md",

@@ -103,7 +103,7 @@ fn prometheus_collects_all_dashboard_metrics_from_the_cluster() {
         .iter()
         .filter_map(|line| line.strip_prefix("# TYPE ")?.split(' ').next());
     let mut exported: Vec<&str> = names.collect();
-    let manual = read("docs/metrics.md");
+    let manual = read("docs/server-reference.md");
     let rows = manual
         .lines()
         .filter_map(|line| line.strip_prefix("| `")?.split('`').next());

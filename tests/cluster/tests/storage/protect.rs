@@ -171,7 +171,10 @@ fn the_daemon_exports_all_documented_metrics_for_volumes_and_backups() {
     );
     shoal(host, "backup run shop_data");
 
-    let manual = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/metrics.md");
+    let manual = concat!(
+        env!("CARGO_MANIFEST_DIR"),
+        "/../../docs/server-reference.md"
+    );
     let manual = fs::read_to_string(manual).unwrap();
     let names = manual.split('`');
     for name in names.filter(|n| n.starts_with("shoal_volume_") || n.starts_with("shoal_backup_")) {

@@ -18,12 +18,12 @@ pub(super) fn sections() -> Vec<Section> {
     vec![
         Section {
             title: "Status",
-            guides: "See [status](monitoring.md) and [metrics](metrics.md).",
+            guides: "See [status](monitoring.md) and [metrics](monitoring.md#metrics).",
             operations: status(),
         },
         Section {
             title: "Usage",
-            guides: "See [resource usage](monitoring.md#resource-usage).",
+            guides: "See [resource usage](logs.md#resource-usage).",
             operations: usage(),
         },
         Section {
@@ -74,7 +74,7 @@ pub(super) fn sections() -> Vec<Section> {
         },
         Section {
             title: "Alerts",
-            guides: "See [alerts](alerts.md).",
+            guides: "See [alerts](monitoring.md#alerts).",
             operations: alerts(),
         },
         Section {

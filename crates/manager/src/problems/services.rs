@@ -8,8 +8,11 @@ use std::{
 use shoal_raft_store::State;
 use shoal_types::{
     Desired, TaskCause, TaskState, Timestamp,
-    object::{RunOutcome, Service, Task, TaskSlot, UpdateState},
-    spec::{FailureAction, RestartCondition, RestartPolicy, Schedule, ServiceMode, ServiceSpec},
+    object::{HistoryResult, RunOutcome, Service, Task, TaskSlot, UpdateState},
+    spec::{
+        FailureAction, RestartCondition, RestartPolicy, Schedule, ServiceMode, ServiceSpec,
+        stack_of,
+    },
 };
 
 use super::{
@@ -21,7 +24,10 @@ use super::{
         remedy,
     },
 };
-use crate::schedule::{Constraint, architecture, has_devices, runs_image, takes_new_tasks};
+use crate::{
+    projects::deployments,
+    schedule::{Constraint, architecture, has_devices, runs_image, takes_new_tasks},
+};
 
 /// How long a service may lack replicas.
 const MISSING_DELAY: Duration = Duration::from_mins(2);
@@ -363,6 +369,7 @@ fn check_update(findings: &mut Findings<'_>, service: &Service) {
                 && failed.update.failure_action == FailureAction::Rollback
                 && failed.task != service.spec.task
                 && findings.is_before(update.started_at.after(ROLLBACK_SHOWN))
+                && !was_reported(state, service, update.started_at)
                 && let Some(task) = newest_failure(state, service, |task| task.spec == failed.task)
             {
                 let message = format!("its last update was rolled back: {}", cause(task));
@@ -378,6 +385,18 @@ fn check_update(findings: &mut Findings<'_>, service: &Service) {
         }
         UpdateState::Updating | UpdateState::Completed => {}
     }
+}
+
+/// Returns whether a deployment that was running at `time` has ended with an undo. Its client has
+/// then told its user, and the project works as before.
+fn was_reported(state: &State, service: &Service, time: Timestamp) -> bool {
+    let history = stack_of(&service.spec.labels)
+        .map(|stack| deployments::history(state, stack, state.clock()));
+    history.iter().flatten().any(|entry| {
+        entry.result == HistoryResult::Undone
+            && entry.started_at <= time
+            && entry.ended_at.is_some_and(|end| time <= end)
+    })
 }
 
 /// Checks a job without a schedule.

@@ -7,8 +7,8 @@ use shoal_raft_store::State;
 use shoal_types::{
     KeptCause, NodeId,
     image::digest_of,
-    object::{Fork, PurgeRequest, Service, StackData},
-    spec::{Mount, MountKind, stack_of},
+    object::{Fork, PurgeRequest, Service, StackData, kind},
+    spec::{Mount, MountKind, check_stack_name, stack_of},
     template,
 };
 
@@ -53,6 +53,35 @@ pub(super) fn known_volumes(state: &State, stack: &str) -> BTreeSet<String> {
         .chain(used.map(|volume| &volume.name))
         .cloned()
         .collect()
+}
+
+/// Returns the stacks that have stored variables or volumes, but no services.
+pub fn with_leftovers(state: &State) -> BTreeSet<&str> {
+    let variables = state
+        .list::<kind::Secret>()
+        .filter(|own| own.extensions.variable.is_some());
+    let of_variables = variables.filter_map(|own| stack_of(&own.labels));
+
+    // Only the node knows a volume's label. The stack's name starts both its name and its users'.
+    let of_volumes = state.volumes().filter_map(|volume| {
+        let (name, users) = (volume.name.as_str(), &volume.body.users);
+        let user = users
+            .keys()
+            .next()
+            .filter(|_| users.keys().all(|own| state.service_named(own).is_none()))?;
+        let mut prefixes = name.rmatch_indices('_').map(|(end, _)| &name[..=end]);
+        prefixes
+            .find(|prefix| user.starts_with(prefix))?
+            .strip_suffix('_')
+    });
+
+    let all = of_variables.chain(of_volumes);
+    all.filter(|stack| {
+        check_stack_name(stack).is_ok()
+            && !has_services(state, stack)
+            && state.fork_of(stack).is_none()
+    })
+    .collect()
 }
 
 /// Describes something that shows that the stack is not new.

@@ -20,7 +20,7 @@ mod tests;
 
 pub use self::{
     expiry::lifetime,
-    inventory::forecast,
+    inventory::{forecast, with_leftovers},
     removal::{Remover, check_remover, hazards},
     request::{Lifetime, LifetimeRequest},
 };

@@ -8,7 +8,7 @@ use std::{
 use shoal_engine::clock::now;
 use shoal_manager::{
     BackupHealth, BackupStatus, backup_status,
-    projects::{activity, deployments, follow},
+    projects::{activity, deployments, follow, stacks},
 };
 use shoal_types::{
     Timestamp,
@@ -21,12 +21,17 @@ use crate::{server::routes::deployment_history, wire};
 
 const RECENT: usize = 5;
 
-/// Returns the selected projects that follow a repository.
-pub(super) fn followed<'a>(scope: &Scope<'a>) -> impl Iterator<Item = &'a str> {
-    let selection = scope.selection;
-    follow::all(scope.state)
-        .filter_map(|(name, own)| own.git.is_some().then_some(name))
-        .filter(|name| selection.has_details && selection.includes_stack(Some(name)))
+/// Returns the selected projects that exist even without services: those that follow a repository,
+/// and those that have left data or variables.
+pub(super) fn dormant<'a>(scope: &Scope<'a>) -> Vec<&'a str> {
+    if !scope.selection.has_details {
+        return Vec::new();
+    }
+    let followed =
+        follow::all(scope.state).filter_map(|(name, own)| own.git.is_some().then_some(name));
+    let all = followed.chain(stacks::with_leftovers(scope.state));
+    all.filter(|name| scope.selection.includes_stack(Some(name)))
+        .collect()
 }
 
 pub(super) fn searchable(scope: &Scope<'_>, name: &str) -> String {

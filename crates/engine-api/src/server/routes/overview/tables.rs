@@ -186,8 +186,8 @@ fn stacks(scope: &Scope<'_>, paging: &Paging) -> Page<wire::StackRow> {
                 .unwrap_or_default();
         }
     }
-    // A project whose first deployment has failed must not vanish from the page.
-    for name in projects::followed(scope) {
+    // A project that was removed without its data, or has never started, must not vanish from the page.
+    for name in projects::dormant(scope) {
         by_name.entry(name).or_insert_with(|| wire::StackRow {
             name: name.to_owned(),
             ..wire::StackRow::default()

@@ -143,14 +143,13 @@ def rollback(browser):
     check_sizes(browser, "deployments")
 
     browser.follow("#deployment-1 > a")
-    browser.wait_text("#rollback .output", "worker")
+    browser.wait_text("#reply .output", "worker")
     check_sizes(browser, "rollback")
-    shoal("service", "update", "--detach", "--label-add", "edited=yes", "shop_worker")
-    browser.click("#rollback [type=submit]")
-    browser.wait_text("#notices", "The project has changed")
+    shoal("service", "update", "--detach", "--env-add", "EDITED=yes", "shop_web")
+    browser.click("#confirm")
+    browser.wait_text("#reply", "no longer the one that you saw")
 
-    visit(browser, "")
-    browser.follow("#rollback [type=submit]")
+    browser.follow("#confirm")
     browser.open("about:blank")
     wait_until_live(3, release=1)
 
@@ -161,22 +160,26 @@ def rollback_with_tokens(browser):
     tokens = {name: shoal("token", "create", "--role", *role, name) for name, role in roles.items()}
 
     def open_plan(name):
-        browser.open(f"https://{API_ADDR}/ui/rollback?name=shop&number=2")
+        browser.open(f"https://{API_ADDR}/ui/change?job=roll-back&name=shop&item=2")
         sign_in(browser, tokens[name])
 
     open_plan("ci")
-    form = browser.wait("new URLSearchParams(new FormData(document.querySelector('#rollback form'))).toString()")
+    browser.wait("!!document.querySelector('#confirm')")
+    form = browser.evaluate("new URLSearchParams(new FormData(document.querySelector('#job'))).toString()")
     browser.follow("[action=sign-out] button")
     for name in ["reader", "blog"]:
         open_plan(name)
-        assert browser.count("#rollback form") == 0
+        assert browser.count("#confirm") == 0
         post = f"fetch('action', {{ method: 'POST', body: '{form}&key=' + localStorage['session-key'] }})"
         notice = browser.evaluate(post + ".then((response) => response.text())")
-        assert "access denied" in notice, notice
+        assert "access denied" in notice or "requires the deploy role" in notice, notice
         browser.follow("[action=sign-out] button")
 
     open_plan("ci")
-    browser.follow("#rollback [type=submit]")
+    browser.wait("!!document.querySelector('#confirm')")
+    browser.follow("#confirm")
+    browser.wait_text("#result", "Done.")
+    browser.follow("#continue")
     browser.wait_text("#deployment-4", "deployed by token ci")
     wait_until_live(4, release=3)
 

@@ -205,10 +205,9 @@ def go_back(page):
     page.go("#tabs a[href^=deployments]")
     page.wait_text("#deployments", "team@example.com")
     page.check("deployments")
-    page.go("a[href^=rollback]")
-    page.check("rollback")
-    page.accept()
-    page.go("#rollback [type=submit]")
+    page.go("a[href*='job=roll-back']")
+    page.confirm("roll-back")
+    page.finish("roll-back")
     page.wait_text(".deployment:has(.state.good)", "Rollback")
     assert site() == "2 hunter-two\n"
 

@@ -4,8 +4,6 @@ use strum::IntoStaticStr;
 
 use crate::query::Fields;
 
-/// The action that rolls back the stack `target`. Its form also has the fields `number` and `plan`.
-pub(crate) const RESTORE: &str = "restore";
 /// The action that returns the stack `target` to the restore point in the field `point`.
 pub(crate) const RESTORE_POINT: &str = "restore-point";
 

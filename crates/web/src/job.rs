@@ -38,6 +38,7 @@ jobs! {
     Commit         "deploy-commit"   Deploy   Stack    "Deploy the newest commit" "Deploy";
     Images         "deploy-images"   Deploy   Stack    "Deploy the newest images" "Deploy";
     Decide         "decide"          Deploy   Stack    "Decide on an update" "Deploy";
+    Rollback       "roll-back"       Deploy   Stack    "Roll back the project" "Roll back";
     Cancel         "cancel"          Deploy   Stack    "Cancel the deployment" "Stop and undo";
     SetVariable    "set-variable"    Deploy   Stack    "Set a variable" "Set the variable";
     UnsetVariable  "unset-variable"  Deploy   Stack    "Remove a variable" "Remove the variable";

@@ -33,13 +33,11 @@ pub(crate) struct Location {
     pub(crate) page: u32,
     /// The charts show a day instead of an hour.
     pub(crate) day: bool,
-    /// The deployment that a rollback restores.
-    pub(crate) number: Option<u64>,
     /// The restore point whose plan is shown.
     pub(crate) point: String,
     /// The job whose form is shown.
     pub(crate) job: Option<Job>,
-    /// The variable or revision of that job, or the ID of an operation.
+    /// The variable, revision or deployment of that job, or the ID of an operation.
     pub(crate) item: String,
     pub(crate) logs: LogFilter,
 }
@@ -56,7 +54,6 @@ pub(crate) enum View {
     #[strum(serialize = "project")]
     Stack,
     Deployments,
-    Rollback,
     #[strum(serialize = "restore-points")]
     Points,
     #[strum(serialize = "project-logs")]
@@ -89,12 +86,7 @@ impl View {
     pub(crate) fn is_of_stack(self) -> bool {
         matches!(
             self,
-            Self::Stack
-                | Self::Deployments
-                | Self::Rollback
-                | Self::Points
-                | Self::StackLogs
-                | Self::Requests
+            Self::Stack | Self::Deployments | Self::Points | Self::StackLogs | Self::Requests
         )
     }
 
@@ -134,10 +126,6 @@ impl Location {
             sort: fields.get("sort").to_owned(),
             page: fields.get("page").parse().unwrap_or(0),
             day: fields.get("period") == "day",
-            number: match fields.get("number") {
-                "" => None,
-                number => Some(number.parse().ok()?),
-            },
             point: fields.get("point").to_owned(),
             job: Job::parse(fields.get("job")),
             item: fields.get("item").to_owned(),
@@ -212,11 +200,9 @@ impl Location {
                 Table::Routes,
                 Table::Volumes,
             ],
-            View::Deployments
-            | View::Rollback
-            | View::Points
-            | View::StackLogs
-            | View::Requests => &[Table::Services, Table::Stacks],
+            View::Deployments | View::Points | View::StackLogs | View::Requests => {
+                &[Table::Services, Table::Stacks]
+            }
             View::Services | View::Logs => &[Table::Services],
             View::Service => &[
                 Table::Tasks,
@@ -249,10 +235,6 @@ impl fmt::Display for Location {
             view => view.path(),
         };
         let page = self.page.to_string();
-        let number = self
-            .number
-            .map(|number| number.to_string())
-            .unwrap_or_default();
         let fields = [
             ("job", self.job.map_or("", |job| job.about().name)),
             ("name", self.name.as_str()),
@@ -261,7 +243,6 @@ impl fmt::Display for Location {
             ("q", &self.search),
             ("sort", &self.sort),
             ("page", if self.page == 0 { "" } else { &page }),
-            ("number", &number),
             ("point", &self.point),
             ("period", if self.day { "day" } else { "" }),
         ];
@@ -284,7 +265,6 @@ mod tests {
                 job: Some(Job::Stop),
                 item: name.into(),
                 day: true,
-                number: Some(7),
                 logs: LogFilter {
                     grep: name.into(),
                     ..LogFilter::default()

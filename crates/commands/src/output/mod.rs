@@ -148,7 +148,7 @@ impl Reporter for Terminal {
             Event::Line(text) => line(text)?,
             Event::Note(text) => note(text),
             Event::Identified(caller) => crate::token::warn_of_expiry(caller),
-            Event::Started | Event::Refused(_) => {}
+            Event::Lost(_) | Event::Refused(_) => {}
         }
         Ok(())
     }

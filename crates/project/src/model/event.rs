@@ -1,5 +1,5 @@
 //! What the engine reports while it works.
-use shoal_api_types::wire::{DeploymentProblem, Identity};
+use shoal_api_types::wire::{DeploymentProblem, Identity, LostFact};
 
 use crate::error::Result;
 
@@ -19,8 +19,8 @@ pub enum Event<'a> {
     Line(&'a str),
     /// A warning or an explanation.
     Note(&'a str),
-    /// The operation holds the project's lease, and begins to change it.
-    Started,
+    /// The change is undone because of these losses, which the user could accept.
+    Lost(&'a [LostFact]),
     /// The cluster knows the caller by this identity, which may expire soon.
     Identified(&'a Identity),
     /// The leader would refuse this object.

@@ -14,7 +14,13 @@ use tokio::time::Instant;
 use super::{context::Context, retry::retry, wait::Wait, watch::last_lines};
 use crate::{
     error::{Error, Result, ServiceFailure},
-    model::{event::Channel, hazard::Hazard, history::History, options::OnLoss, stack::Stack},
+    model::{
+        event::{Channel, Event, Reporter as _},
+        hazard::Hazard,
+        history::History,
+        options::OnLoss,
+        stack::Stack,
+    },
     plan::{
         evidence::{self, Evidence},
         safety::Safety,
@@ -201,6 +207,7 @@ impl<'a> Checker<'a> {
         if is_kept {
             Ok(())
         } else {
+            let _ = self.cx.report(Event::Lost(caused));
             Err(self.failure(caused).await)
         }
     }

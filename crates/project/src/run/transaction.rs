@@ -36,7 +36,6 @@ use super::{
 use crate::{
     error::{Error, Result, is_transient},
     model::{
-        event::{Event, Reporter as _},
         existing::Snapshot,
         history::{History, Record},
         journal::{Mask, Origin},
@@ -136,7 +135,6 @@ impl Transaction<'_> {
             ));
         }
 
-        let _ = cx.report(Event::Started);
         let checker = self.checker(cx, self.stack.0);
 
         // Each request is atomic, so the plan may be dropped at any await.

@@ -90,7 +90,7 @@ impl Pause {
     pub fn reason(self) -> &'static str {
         match self {
             Self::Deployment => "the project was deployed manually",
-            Self::Rollback => "the project was rolled back",
+            Self::Rollback => "someone has started a rollback",
             Self::Restore => "the project was restored",
             Self::Removal => "a service was removed manually",
             Self::Recovery => "the cluster was restored from an earlier state",

@@ -7,6 +7,7 @@ pub(crate) mod operations;
 mod project;
 mod run;
 mod updates;
+mod wording;
 
 use std::{rc::Rc, time::Duration};
 
@@ -77,6 +78,7 @@ fn perform<'a>(cx: &'a Context, run: &'a Run) -> LocalBoxFuture<'a, Result> {
         Job::Commit => updates::newest_commit(cx, run).boxed_local(),
         Job::Images => updates::newest_images(cx, run).boxed_local(),
         Job::Decide => updates::decide(cx, run).boxed_local(),
+        Job::Rollback => project::roll_back(cx, run).boxed_local(),
         Job::Cancel => project::cancel(cx, run).boxed_local(),
         Job::SetVariable | Job::UnsetVariable => project::variable(cx, run).boxed_local(),
         Job::Scale | Job::Stop | Job::Start => project::adjust(cx, run).boxed_local(),

@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 
 use shoal_api_types::wire::{
-    AccessRole, BackupRunRequest, MaintenanceSpec, OverviewQuery, OverviewTable, StackRow,
-    VariableChange, VariableSpec, VariableUpdate,
+    AccessRole, BackupRunRequest, FollowPhase, MaintenanceSpec, OverviewQuery, OverviewTable,
+    StackRow, VariableChange, VariableSpec, VariableUpdate,
 };
 use shoal_project::{
     error::{Error, Result},
-    model::{event::Channel, options::Options, stack::Stack, survey::Survey},
+    model::{event::Channel, journal::Origin, options::Options, stack::Stack, survey::Survey},
     ops,
     plan::{
         adjust::Adjustment,
@@ -42,6 +42,41 @@ pub(super) async fn require(cx: &Context, name: &str) -> Result<StackRow> {
         .stacks
         .pop()
         .ok_or_else(|| Error::message(format!("The project {name} does not exist.")))
+}
+
+/// Without a number, it returns to the deployment before the live one.
+pub(super) async fn roll_back(cx: &Context, run: &Run) -> Result {
+    let (name, item) = (run.target(), run.form.get("item"));
+    let number = Some(item)
+        .filter(|text| !text.is_empty())
+        .map(str::parse)
+        .transpose();
+    let number = number.map_err(|_| Error::message("The deployment's number is not valid."))?;
+
+    let mut proposal = Box::pin(ops::rollback::plan(
+        cx,
+        name,
+        number,
+        false,
+        Options::default(),
+    ))
+    .await?;
+    let number = proposal.restored.as_ref().map_or(0, |record| record.number);
+    proposal.origin = Origin::caused_by("web page");
+    proposal.remarks.push(format!(
+        "This returns to deployment {number}. Migrations are not undone, and no volume is deleted."
+    ));
+    if cx.follow_status(name).await?.phase != FollowPhase::Off {
+        proposal
+            .remarks
+            .push("Automatic updates pause until you resume them.".to_owned());
+    }
+
+    let command = format!(
+        "shoal deploy -p {} --rollback {number}",
+        quote_if_needed(name)
+    );
+    run.confirm_and_apply(cx, &proposal, command).await
 }
 
 pub(super) async fn cancel(cx: &Context, run: &Run) -> Result {

@@ -23,7 +23,7 @@ use shoal_project::{
 };
 use tokio::sync::oneshot;
 
-use super::operations;
+use super::{operations, wording};
 use crate::{
     job::{Job, Operation, Reply, Review, Step},
     query::Fields,
@@ -215,6 +215,7 @@ impl Run {
             Error::Refused { status, body } => (status, body.message),
             error => (400, error.to_string()),
         });
+        let result = result.map_err(|(status, text)| (status, wording::for_page(&text)));
         match (self.id.get(), result) {
             (Some(id), result) => operations::edit(id, |own| {
                 own.result = Some(result.map_err(|(_, text)| text));

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use shoal_api_types::wire::{
-    AccessRole, FollowPhase, FollowStatus, SyncRequest, UpdateOutcome, UpdateResult,
+    AccessRole, FollowPhase, FollowRequest, FollowStatus, SyncRequest, UpdateOutcome, UpdateResult,
 };
 use shoal_project::{
     error::{Error, Result},
@@ -49,6 +49,13 @@ pub(super) async fn newest_commit(cx: &Context, run: &Run) -> Result {
     // A plan beside a running deployment would be outdated at once.
     let before = wait(cx, run, cx.follow_status(name).await?).await?;
     let plan = cx.plan_sync(name).await?;
+    if let Some(git) = before
+        .git
+        .clone()
+        .filter(|_| plan.needs_admin || !plan.missing.is_empty())
+    {
+        return Box::pin(with_exceptions(cx, run, git, &plan)).await;
+    }
     if plan.outcome == UpdateOutcome::Unchanged && before.phase == FollowPhase::Current {
         return cx.line(format!(
             "{name} already runs the newest commit, {}.",
@@ -135,6 +142,56 @@ pub(super) async fn newest_commit(cx: &Context, run: &Run) -> Result {
     conclude(cx, run, &now, now.last_commit.as_ref()).await
 }
 
+/// Deploys a commit that needs more access than the repository has, once an administrator allows it.
+async fn with_exceptions(
+    cx: &Context,
+    run: &Run,
+    mut git: FollowRequest,
+    refused: &UpdateResult,
+) -> Result {
+    let (name, form) = (run.target(), &run.form);
+    if run.viewer.role < AccessRole::Admin {
+        return Err(Error::message(format!(
+            "{}\nAn administrator can allow that with Deploy commit.",
+            refused.error
+        )));
+    }
+
+    let added: Vec<_> = form
+        .with_prefix("allow:")
+        .map(|(allow, _)| allow.to_owned())
+        .collect();
+    git.allow.extend(added.clone());
+    git.admin |= form.is_set("admin");
+    git.allow.retain(|_| !git.admin);
+    // The status has the stored files without their content.
+    git.stored.clear();
+
+    let plan = cx.plan_follow(name, &git).await?;
+    run.reply.borrow_mut().lacks = UpdateResult {
+        missing: plan.missing.clone(),
+        needs_admin: plan.needs_admin,
+        ..UpdateResult::default()
+    };
+    let command = run.command(&format!("follow {}", quote_if_needed(&git.source)))
+        + &flags("allow", &git.allow)
+        + &run.switch("admin");
+    let mut review = review_of_plan(cx, name, &plan, command).await?;
+    let access = if git.admin {
+        "the admin role".to_owned()
+    } else {
+        added.join(", ")
+    };
+    review.notes.push(format!(
+        "From now on, every commit of this repository may use {access}."
+    ));
+
+    git.accept = run.confirm(review)?.accept;
+    git.revision = plan.commit.map(|commit| commit.hash).unwrap_or_default();
+    let status = wait(cx, run, cx.follow(name, &git).await?).await?;
+    conclude(cx, run, &status, status.last_commit.as_ref()).await
+}
+
 pub(super) async fn decide(cx: &Context, run: &Run) -> Result {
     let (name, revision) = (run.target(), run.form.get("item"));
     let before = cx.follow_status(name).await?;
@@ -156,6 +213,11 @@ pub(super) async fn decide(cx: &Context, run: &Run) -> Result {
         + &run.switch("carry-data")
         + &run.switch("no-rehearse");
     let mut review = review(result, command);
+    if result.outcome != UpdateOutcome::Hazard {
+        // The output belongs to the failure, and trying again accepts none of its losses.
+        review.lines = vec![format!("Deploy revision {} again.", result.title())];
+        review.hazards.retain(|_| run.form.is_set("intended"));
+    }
     if carry_data {
         // Accepting that a volume is detached would leave its data behind.
         review.hazards.clear();

@@ -19,7 +19,7 @@ use tokio::{
 
 use super::load::{ApiError, call};
 use crate::{
-    deployer::{self, PlanResult, RollbackRequest},
+    deployer,
     job::Job,
     location::{Location, View},
     views::{Data, Details, Frame, Points},
@@ -106,25 +106,7 @@ pub(super) async fn follow(api: &Client, frame: &Frame, data: &watch::Sender<Dat
     }
 }
 
-/// The plan is loaded once, because it must not change while the viewer reads it.
-pub(super) async fn plan(api: &Client, location: &Location) -> Option<PlanResult> {
-    if location.view != View::Rollback {
-        return None;
-    }
-    let request = RollbackRequest {
-        api: api.clone(),
-        stack: location.name.clone(),
-        number: location.number,
-        confirmed: None,
-        owner: String::new(),
-        accepted: 0,
-        is_local: false,
-        _login: None,
-    };
-    Some(deployer::roll_back(request).await)
-}
-
-/// Like a plan, the points are loaded once. Reading them can take many requests to the backup target.
+/// The points are loaded once. Reading them can take many requests to the backup target.
 pub(super) async fn points(api: &Client, location: &Location) -> Option<Result<Points, String>> {
     if location.view != View::Points {
         return None;
@@ -154,7 +136,7 @@ async fn deployments(
 ) -> Option<Result<DeploymentHistory, String>> {
     if !matches!(
         location.view,
-        View::Stack | View::Deployments | View::Rollback | View::Requests
+        View::Stack | View::Deployments | View::Requests
     ) {
         return None;
     }

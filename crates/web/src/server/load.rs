@@ -4,7 +4,7 @@ use std::{collections::VecDeque, convert::Infallible, sync::Arc, time::Duration}
 
 use futures_util::{
     TryStreamExt,
-    future::{self, join5},
+    future::{self, join4},
 };
 use http::StatusCode;
 use shoal_api_types::{
@@ -81,11 +81,10 @@ pub(super) async fn call<T>(
 pub(super) async fn load(api: &Client, frame: &Frame) -> Result<Data, ApiError> {
     let location = &frame.location;
     let overview = call(api.overview(&location.overview_query()));
-    let (overview, history, details, plan, points) = Box::pin(join5(
+    let (overview, history, details, points) = Box::pin(join4(
         overview,
         history(api, location, HISTORY_WAIT),
         details::load(api, frame),
-        details::plan(api, location),
         details::points(api, location),
     ))
     .await;
@@ -93,7 +92,6 @@ pub(super) async fn load(api: &Client, frame: &Frame) -> Result<Data, ApiError> 
         overview: overview?,
         history,
         details,
-        plan,
         points,
         operations: operations::of(&frame.viewer),
         ..Data::default()

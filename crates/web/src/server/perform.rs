@@ -5,10 +5,9 @@ use shoal_api_types::{client::Client, wire::Availability};
 
 use super::load::{ApiError, call};
 use crate::{
-    action::{Action, InvalidAction, RESTORE, RESTORE_POINT},
-    deployer::{self, RollbackRequest},
+    action::{Action, InvalidAction, RESTORE_POINT},
+    deployer,
     query::Fields,
-    threads::OwnLogin,
 };
 
 #[derive(Debug, thiserror::Error)]
@@ -18,7 +17,7 @@ pub(super) enum ActionError {
     #[error("Only replicated services can be scaled here.")]
     NotReplicated,
     #[error("{0}")]
-    Rollback(String),
+    Restore(String),
     #[error(transparent)]
     Api(#[from] ApiError),
 }
@@ -33,16 +32,7 @@ impl ActionError {
 }
 
 /// Returns the message for the viewer.
-pub(super) async fn perform(
-    api: &Client,
-    form: &Fields,
-    owner: &str,
-    is_local: bool,
-    login: Option<OwnLogin>,
-) -> Result<String, ActionError> {
-    if form.get("action") == RESTORE {
-        return restore(api, form, owner, is_local, login).await;
-    }
+pub(super) async fn perform(api: &Client, form: &Fields) -> Result<String, ActionError> {
     if form.get("action") == RESTORE_POINT {
         return restore_point(api, form).await;
     }
@@ -88,43 +78,10 @@ pub(super) async fn perform(
     Ok(sentences.join(" "))
 }
 
-async fn restore(
-    api: &Client,
-    form: &Fields,
-    owner: &str,
-    is_local: bool,
-    login: Option<OwnLogin>,
-) -> Result<String, ActionError> {
-    let stack = form.get("target");
-    let request = RollbackRequest {
-        api: api.clone(),
-        stack: stack.to_owned(),
-        owner: owner.to_owned(),
-        number: Some(
-            form.get("number")
-                .parse()
-                .map_err(|_| InvalidAction::Unknown)?,
-        ),
-        accepted: (0..1000)
-            .take_while(|index| !form.get(&format!("accept-{index}")).is_empty())
-            .count(),
-        confirmed: Some(form.get("plan").to_owned()),
-        is_local,
-        _login: login,
-    };
-    let plan = deployer::roll_back(request)
-        .await
-        .map_err(ActionError::Rollback)?;
-    Ok(format!(
-        "Rolling back {stack} to deployment {}.",
-        plan.number
-    ))
-}
-
 async fn restore_point(api: &Client, form: &Fields) -> Result<String, ActionError> {
     let (stack, point) = (form.get("target"), form.get("point"));
     if point.is_empty() || form.get("accept").is_empty() {
-        return Err(ActionError::Rollback(
+        return Err(ActionError::Restore(
             "Nothing was restored. Accept the loss of later writes first.".to_owned(),
         ));
     }
@@ -139,10 +96,10 @@ async fn restore_point(api: &Client, form: &Fields) -> Result<String, ActionErro
     // The cluster may have changed since the page showed the plan.
     let planned = deployer::plan_restore(api, stack, request.clone())
         .await
-        .map_err(ActionError::Rollback)?;
+        .map_err(ActionError::Restore)?;
     for (index, (id, text)) in planned.hazards.iter().enumerate() {
         if form.get(&format!("accept-{index}")) != id {
-            return Err(ActionError::Rollback(format!(
+            return Err(ActionError::Restore(format!(
                 "Nothing was restored, because {text}. Reload the page to accept that."
             )));
         }

@@ -198,7 +198,7 @@ impl Shared {
             .await;
         }
         let api = for_service(api, session, form.get("target")).await;
-        match perform(&api, form, &viewer.name, is_local, login).await {
+        match perform(&api, form).await {
             Ok(message) => html(StatusCode::OK, views::notice(true, &message)),
             Err(error) => html(error.status(), views::notice(false, &error.to_string())),
         }

@@ -36,7 +36,7 @@ pub(super) fn of_service(context: &Context, service: &wire::ServiceRow) -> Marku
                 (button(if service.schedule.is_empty() { Action::Restart } else { Action::Run }))
                 // The services of a project must not run different versions.
                 @if service.is_project {
-                    a.button href=(View::Rollback.of(&service.stack)) { (Icon::ROLL_BACK) "Roll back project" }
+                    a.button href=(Job::Rollback.of(&service.stack)) { (Icon::ROLL_BACK) "Roll back project" }
                 } @else if service.can_roll_back {
                     (button(Action::Rollback))
                 }

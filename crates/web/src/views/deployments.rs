@@ -1,17 +1,14 @@
-//! The deployments of a stack, and the plan of a rollback.
+//! The deployments of a stack.
 
 use maud::{Markup, html};
 use shoal_api_types::wire::{
-    Condition, DeploymentEntry, DeploymentHistory, DeploymentResult, FollowPhase, Moment,
-    ProjectEvent, StackRow,
+    Condition, DeploymentEntry, DeploymentHistory, DeploymentResult, Moment, ProjectEvent, StackRow,
 };
 use shoal_project::ops::control;
 use shoal_types::object::AccessRole;
 
 use super::{context::Context, format, forms, icons::Icon, stacks, updates, widgets};
 use crate::{
-    action::{RESTORE, shell_word},
-    deployer::RollbackPlan,
     job::Job,
     location::{Location, View},
 };
@@ -95,7 +92,7 @@ fn deployment(context: &Context, history: &DeploymentHistory, entry: &Deployment
                 (forms::link(context, Job::Cancel, &context.location.name, "Cancel", "button quiet"))
             }
             @if entry.is_restorable && (!entry.is_live || !history.modified.is_empty()) && context.has_role(AccessRole::Deploy) {
-                @let target = Location { number: entry.id.parse().ok(), ..View::Rollback.of(&context.location.name) };
+                @let target = Location { item: entry.id.clone(), ..Job::Rollback.of(&context.location.name) };
                 a.button.quiet href=(target) aria-label={ "Roll back to deployment " (entry.id) } {
                     (Icon::ROLL_BACK) "Roll back"
                 }
@@ -181,56 +178,6 @@ pub(super) fn changes(lines: &[String]) -> Markup {
         div.output {
             @for line in lines {
                 div.inner[line.starts_with(' ')].warn[line.starts_with("WARNING")] { (line.strip_prefix("  ").unwrap_or(line)) }
-            }
-        }
-    }
-}
-
-pub(super) fn rollback(context: &Context, stack: &StackRow) -> Markup {
-    html! {
-        (stacks::header(context, stack))
-        section #rollback.card {
-            @match &context.data.plan {
-                Some(Ok(plan)) => { (confirmation(context, &stack.name, plan)) }
-                Some(Err(error)) => { (widgets::empty(Icon::WARNING, "Cannot roll back", error, "")) }
-                None => {}
-            }
-        }
-    }
-}
-
-fn confirmation(context: &Context, stack: &str, plan: &RollbackPlan) -> Markup {
-    let (number, back) = (plan.number.to_string(), View::Deployments.of(stack));
-    let entry = history(context)
-        .and_then(|history| history.entries.iter().find(|entry| entry.id == number));
-    html! {
-        header { h2 { "Roll back to deployment " (number) } }
-        @if let Some(entry) = entry { div.banner.ruled { (headline(context, entry)) } }
-        form.body method="post" action="action" data-next=(back) {
-            input type="hidden" name="action" value=(RESTORE);
-            input type="hidden" name="target" value=(stack);
-            input type="hidden" name="number" value=(number);
-            input type="hidden" name="plan" value=(plan.digest);
-            @if !plan.hazards.is_empty() {
-                h3 { "Hazards" }
-                @for (index, hazard) in plan.hazards.iter().enumerate() {
-                    (widgets::hazard(&format!("accept-{index}"), None, hazard))
-                }
-            }
-            @if plan.lines.is_empty() {
-                p { "The services already run this deployment." }
-            } @else {
-                h3 { "What will change" }
-                (changes(&plan.lines))
-            }
-            @if context.data.details.follow.as_ref().is_some_and(|own| own.phase != FollowPhase::Off) {
-                p { "Automatic updates pause until you resume them." }
-            }
-            p.muted { "Migrations are not undone, and no volume is deleted. The rollback continues if you close this tab." }
-            div.actions {
-                (widgets::command(&format!("shoal deploy -p {} --rollback {number}", shell_word(stack))))
-                a.button href=(back) { "Cancel" }
-                button.button.primary type="submit" { "Roll back" }
             }
         }
     }

@@ -94,6 +94,10 @@ fn inputs(context: &Context, job: Job) -> Markup {
         Job::Decide => html! {
             @for result in context.data.details.follow.iter().flat_map(shoal_api_types::wire::FollowStatus::results).filter(|own| own.revision == *item) {
                 @if result.may_carry() { (check("carry-data", "A volume was renamed, and should keep its data")) }
+                @if result.outcome != UpdateOutcome::Hazard && !result.hazards.is_empty() {
+                    @let losses: Vec<_> = result.hazards.values().map(String::as_str).collect();
+                    (check("intended", &format!("This is intended: {}", losses.join("; "))))
+                }
                 @if matches!(result.outcome, UpdateOutcome::Inconclusive | UpdateOutcome::RehearsalFailed) {
                     (check("no-rehearse", "Deploy without a rehearsal"))
                 }
@@ -146,6 +150,7 @@ fn inputs(context: &Context, job: Job) -> Markup {
         }
         Job::Commit
         | Job::Images
+        | Job::Rollback
         | Job::Cancel
         | Job::Stop
         | Job::Start

@@ -112,7 +112,6 @@ fn view(context: &Context) -> Option<Markup> {
         View::Deployments => deployments::view(context, data.stacks.first()?),
         View::Requests => super::requests::view(context, data.stacks.first()?),
         View::Points => super::points::view(context, data.stacks.first()?),
-        View::Rollback => deployments::rollback(context, data.stacks.first()?),
         View::StackLogs => output::logs(context, stacks::header(context, data.stacks.first()?)),
         View::Services => services::view(context),
         View::Service => service::view(context, data.services.first()?),

@@ -7,7 +7,7 @@ use std::{
 
 use shoal_api_types::wire;
 
-use crate::{deployer::PlanResult, job::Operation, location::Location};
+use crate::{job::Operation, location::Location};
 
 /// The address of a page and the viewer who requested it.
 #[derive(Debug, Clone, Default)]
@@ -46,8 +46,6 @@ pub(crate) struct Data {
     pub(crate) team: wire::Team,
     pub(crate) tokens: Vec<wire::Token>,
     pub(crate) alerts: Vec<wire::Alert>,
-    /// The plan in the rollback view.
-    pub(crate) plan: Option<PlanResult>,
     pub(crate) points: Option<Result<Points, String>>,
 }
 

@@ -96,7 +96,7 @@ fn list(context: &Context, listed: &RestorePointList) -> Markup {
     html! {
         @if !listed.error.is_empty() { div.banner.warn.ruled { (Icon::WARNING) div { (listed.error) } } }
         @if !listed.points.is_empty() { (table::table(None, &COLUMNS, rows.collect())) }
-        @else { (widgets::empty(Icon::CLOCK, "No restore points", "Each backup of the project is one:", "shoal backup init TARGET")) }
+        @else if listed.error.is_empty() { (widgets::empty(Icon::CLOCK, "No restore points", "Each backup of the project is one:", "shoal backup init TARGET")) }
     }
 }
 

@@ -104,6 +104,12 @@ pub(super) fn view(context: &Context, stack: &StackRow) -> Markup {
                 }
             }
         }
+        @if stack.services == 0 {
+            section #undeployed.card.banner.busy {
+                (Icon::VOLUME)
+                div { "This project has no services. Any volumes and stored variables are kept until you select Remove, and delete them there." }
+            }
+        }
         (problems::summary(context))
         (widgets::card("Services", None, services::table(context, &context.overview.services, true)))
         (updates::card(context))
@@ -134,11 +140,8 @@ pub(super) fn header(context: &Context, stack: &StackRow) -> Markup {
         ),
         ..Heading::new(&stack.name, &summary)
     };
-    let current = match context.location.view {
-        View::Rollback => View::Deployments,
-        view => view,
-    };
-    let tab = |view: View, label: &str| widgets::tab(&view.of(&stack.name), current, label);
+    let tab =
+        |view: View, label: &str| widgets::tab(&view.of(&stack.name), context.location.view, label);
     html! {
         (heading.with(jobs(context, stack)))
         nav #tabs.tabs aria-label="Project" {

@@ -195,12 +195,6 @@ fn sample(text: &str) -> Data {
                 ..Default::default()
             }),
         },
-        plan: Some(Ok(crate::deployer::RollbackPlan {
-            hazards: vec![text()],
-            number: 7,
-            lines: vec![text()],
-            digest: text(),
-        })),
         points: Some(Ok(super::Points::Plan(crate::deployer::RestorePlan {
             hazards: vec![(text(), text())],
             plan: wire::ProjectRestorePlan {
@@ -477,7 +471,10 @@ fn the_steps_of_a_start_are_listed_only_with_an_error() {
 fn only_deployers_are_offered_a_rollback_of_the_stack() {
     for (role, is_offered) in [(AccessRole::Read, false), (AccessRole::Deploy, true)] {
         let page = render(View::Stack.of("shop"), role, sample("shop"));
-        assert_eq!(page.contains("rollback?name=shop&amp;number=7"), is_offered);
+        assert_eq!(
+            page.contains("job=roll-back&amp;name=shop&amp;item=7"),
+            is_offered
+        );
     }
 }
 

@@ -1,7 +1,7 @@
 //! What a stack follows, and the updates that are waiting or have failed.
 
 use maud::{Markup, html};
-use shoal_api_types::wire::{Condition, FollowPhase, UpdateOutcome, UpdateResult};
+use shoal_api_types::wire::{AccessRole, Condition, FollowPhase, UpdateOutcome, UpdateResult};
 
 use super::{context::Context, format, widgets};
 use crate::{
@@ -71,7 +71,11 @@ fn stopped(context: &Context, sync: &str, result: &UpdateResult) -> Markup {
         @if !result.output.is_empty() {
             details id={ "output-" (result.revision) } { summary { "Output" } pre.output tabindex="0" { (result.output) } }
         }
-        @if context.has_role(Job::Decide.about().role) {
+        @if result.needs_admin || !result.missing.is_empty() {
+            @if context.has_role(AccessRole::Admin) {
+                p { a.button href=(Job::Commit.of(&context.location.name)) { "Allow and deploy" } }
+            }
+        } @else if context.has_role(Job::Decide.about().role) {
             @let form = Location { item: result.revision.clone(), ..Job::Decide.of(&context.location.name) };
             p { a.button href=(form) { @if is_waiting { "Review and deploy" } @else { "Try again" } } }
         }

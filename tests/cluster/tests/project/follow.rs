@@ -121,7 +121,7 @@ fn pushes_go_live_and_each_failed_or_dangerous_one_causes_one_alert() {
 
     let rollback = try_shoal(&host, "deploy -p shop --rollback --yes");
     contains_all(&rollback.stderr, &["sync --resume"]);
-    wait_problem(&host, "paused, because the project was rolled back");
+    wait_problem(&host, "paused, because someone has started a rollback");
     refused(&try_shoal(&host, SYNC), "--resume");
 
     docker(&host, "stack rm shop");

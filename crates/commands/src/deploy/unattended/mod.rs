@@ -16,10 +16,11 @@ use shoal_project::{
         options::{Options, Rehearsal},
     },
     ops,
-    plan::safety::Safety,
+    plan::{evidence, safety::Safety},
     run::context::Context,
 };
 use shoal_types::{
+    behavior::LossKind,
     object::PreviewOf,
     promotion::Promotion,
     selection::Selection,
@@ -35,13 +36,18 @@ use crate::{
 };
 
 /// Prints the events, and collects the leader's report.
-struct Recorder(RefCell<Report>);
+#[derive(Default)]
+struct Recorder {
+    report: RefCell<Report>,
+    /// The losses for which the deployment was undone. A person can accept them like hazards.
+    losses: RefCell<Vec<OpenHazard>>,
+}
 
 impl Reporter for Recorder {
     fn report(&self, event: Event<'_>) -> Result {
         // The report names what the grant lacks.
         if let Event::Refused(problem) = event {
-            let mut report = self.0.borrow_mut();
+            let mut report = self.report.borrow_mut();
             report.needs_admin |=
                 problem.code == Some(ErrorCode::Forbidden) && problem.allow.is_empty();
             report.missing.extend(
@@ -52,6 +58,14 @@ impl Reporter for Recorder {
             );
             report.missing.sort();
             report.missing.dedup();
+        }
+        if let Event::Lost(losses) = event {
+            let acceptable = losses.iter().filter(|own| own.kind != LossKind::FirstStart);
+            let hazards = acceptable.map(|own| OpenHazard {
+                id: own.id.clone(),
+                text: evidence::line(own),
+            });
+            self.losses.replace(hazards.collect());
         }
         Terminal.report(event)
     }
@@ -66,7 +80,7 @@ pub fn run(job: Job) -> Report {
     let mut session =
         Session::bare(&Client::new(Endpoint::Unix(SOCKET.into())).with_stack(&job.stack));
     session.config = Config::with_logins(&job.logins);
-    let recorder = Rc::new(Recorder(RefCell::default()));
+    let recorder = Rc::new(Recorder::default());
     let cx = Context {
         api: session.api.clone(),
         reporter: recorder.clone(),
@@ -77,12 +91,12 @@ pub fn run(job: Job) -> Report {
         }),
     };
     let result = session::runtime().and_then(|runtime| {
-        let result = runtime.block_on(deploy(&cx, &job, &recorder.0).boxed_local());
+        let result = runtime.block_on(deploy(&cx, &job, &recorder.report).boxed_local());
         runtime.shutdown_background();
         result
     });
 
-    let mut report = recorder.0.take();
+    let mut report = recorder.report.take();
     if let Err(error) = result {
         report.needs_files = matches!(error, CliError::NeedsFiles(_));
         report.outcome = if report.hazards.is_empty() {
@@ -90,6 +104,7 @@ pub fn run(job: Job) -> Report {
         } else {
             Outcome::Hazard
         };
+        report.hazards.extend(recorder.losses.take());
         report.is_service_failure = matches!(error.root(), CliError::Service(_));
         report.error = error.to_string();
         output::note(&report.error);

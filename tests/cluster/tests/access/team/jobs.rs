@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 
 use cluster_tests::{
     GitServer, Host, Webhook,
-    line::{contains_all, shoal, try_shoal},
+    line::{contains_all, load_busybox, shoal, try_shoal},
     wait_for,
 };
 
-use super::fixture::{Visitor, between, server};
+use super::fixture::{Provider, Visitor, between, server};
 
 const JOBS: &str = include_str!("../../../../../crates/web/src/job.rs");
 const ROLES: [&str; 4] = ["discover", "read", "deploy", "admin"];
@@ -28,7 +28,7 @@ const ACTIONS: [(&str, &str); 28] = [
     ("deploy", "cancel&target=@"),
     ("deploy", "stop&target=@"),
     ("deploy", "start&target=@"),
-    ("deploy", "restore&target=@&number=1"),
+    ("deploy", "roll-back&target=@&item=1"),
     ("admin", "backup&target=@"),
     ("admin", "restore-point&target=@&point=0&accept=on"),
     ("deploy", "restart&target=@_web"),
@@ -48,10 +48,9 @@ const ACTIONS: [(&str, &str); 28] = [
 ];
 
 /// The answers with which a permitted action finds nothing to act on in this cluster.
-const IDLE: [&str; 7] = [
+const IDLE: [&str; 6] = [
     "No deployment is changing",
     "no longer waits",
-    "has changed since this plan",
     "Backups are off",
     "restore point",
     "not a job",
@@ -442,5 +441,104 @@ fn a_second_database_server_needs_consent() {
             "action=scale-service&target=shop&item=shop_db&replicas=2",
         ),
         &["--accept", "writers:shop_data"],
+    );
+}
+
+/// Returns an administrator, and a repository that the project `shop` follows.
+fn following(host: &Host, provider: &Provider, file: &str) -> (Visitor, GitServer) {
+    shoal(host, "team add admin@example.com --role admin");
+    let admin = Visitor::new(host).signed_in(provider, "admin@example.com");
+    let git = GitServer::start(host.network(), "127.0.0.1");
+    git.write("compose.yaml", file);
+    git.push("Start");
+    git.follow(host, "shop", "", &[]).success("follow");
+    (admin, git)
+}
+
+const SITE: &str = "
+services:
+  web:
+    image: busybox:1
+    command: sh -c 'test -z \"$$BROKEN\" && test ! -e /data/newer && PAGE && exec httpd -f -p 80 -h /tmp'
+    restart: always
+    stop_grace_period: 0s
+    volumes: ['data:/data']
+    x-routes: ['http://shop.localhost:80']
+    deploy: {update_config: {monitor: 300ms}}
+volumes: {data: {}}
+";
+
+#[test]
+fn an_administrator_deploys_a_commit_that_drops_a_page_or_needs_an_exception() {
+    let (host, provider) = server();
+    load_busybox(&host);
+    let first = SITE.replace("PAGE", "touch /tmp/index.html");
+    let (admin, git) = following(&host, &provider, &first);
+
+    git.write("compose.yaml", &SITE.replace("PAGE", "true"));
+    let revision = &git.push("Drop the page")[..7];
+    try_shoal(&host, "project -p shop sync").refusal("sync");
+    let form = format!("action=decide&target=shop&item={revision}");
+    let again = admin.post("action", &form);
+    assert!(
+        !again.contains("accept-0") && !again.contains("failed"),
+        "{again}"
+    );
+    contains_all(
+        &admin.view(&format!("change?job=decide&name=shop&item={revision}")),
+        &["This is intended: shop_web"],
+    );
+    // The page then reports the status 404 of the address, but the commit stays.
+    let form = format!("{form}&intended=on&accept-0=on");
+    contains_all(
+        &admin.confirm(&form, &admin.post("action", &form)),
+        &["Drop the page: deployed"],
+    );
+
+    git.write(
+        "compose.yaml",
+        &first.replace("restart:", "ports: ['8099:80']\n    restart:"),
+    );
+    git.push("Publish a port");
+    let form = "action=deploy-commit&target=shop";
+    contains_all(&admin.post("action", form), &["\"allow:port=8099"]);
+    admin.perform(&format!("{form}&allow:port%3D8099=on"));
+    contains_all(&shoal(&host, "service ls"), &["8099"]);
+}
+
+#[test]
+fn the_page_shows_what_has_become_of_a_rollback_a_variable_and_a_removal() {
+    let (host, provider) = server();
+    load_busybox(&host);
+    let first = SITE.replace("PAGE", "touch /tmp/index.html");
+    let (admin, git) = following(&host, &provider, &first);
+    git.write("compose.yaml", &first.replace("test ! -e", "touch"));
+    git.push("Convert the data");
+    shoal(&host, "project -p shop sync");
+    let failure = |form: &str| {
+        let result = admin.confirm(form, &admin.post("action", form));
+        contains_all(&result, &["The deployment failed", "and try again"]);
+    };
+
+    failure("action=set-variable&target=shop&item=BROKEN&value=yes");
+    let page = || admin.view("project?name=shop");
+    wait_for("a healthy project", page, |page| {
+        page.contains("Healthy") && !page.contains("Degraded")
+    });
+
+    failure("action=roll-back&target=shop&item=1");
+    contains_all(
+        &page(),
+        &["Roll back the project", "someone has started a rollback"],
+    );
+
+    admin.perform("action=remove&target=shop");
+    contains_all(&admin.view("projects"), &[">shop<", "Not deployed"]);
+    admin.perform("action=remove&target=shop&volumes=on&confirm=shop");
+    assert_eq!(shoal(&host, "volume ls -q").trim(), "");
+    wait_for(
+        "the list",
+        || admin.view("projects"),
+        |page| !page.contains(">shop<"),
     );
 }

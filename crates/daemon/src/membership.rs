@@ -199,7 +199,12 @@ impl Membership for SwarmMembership {
             let (engine, container) = (self.node.agent().engine(), task.container());
             let has_logs = engine.has_logs(container).await;
             if has_logs.map_err(failed("look for the task's container"))? {
-                return Ok(engine.logs(container, options).err_into().boxed());
+                return Ok(self
+                    .node
+                    .agent()
+                    .task_logs(task, options)
+                    .err_into()
+                    .boxed());
             }
             let member = self.node.member();
             match member.and_then(|member| Some((member.manager()?, member.node()))) {

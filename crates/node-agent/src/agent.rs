@@ -29,10 +29,11 @@ use std::{
 use futures_util::{future::BoxFuture, stream::BoxStream};
 use parking_lot::Mutex;
 use shoal_engine::{
-    Ending, Engine, Registration,
+    Ending, Engine, LogRecord, Registration,
     container::stop_signal,
     datapath::{HostPort, PortUser},
     image::peer::PeerServer,
+    runtime::LogError,
 };
 use shoal_transport::dial::Dialer;
 use shoal_types::{
@@ -40,7 +41,7 @@ use shoal_types::{
     metrics::RouteTraffic,
     object::{NodeDescription, NodeFault},
     text::error_chain,
-    wire::{Assignments, Open, RouterStatus},
+    wire::{Assignments, LogOptions, Open, RouterStatus},
 };
 use tokio::{sync::watch, task::JoinHandle};
 use tokio_util::sync::CancellationToken;
@@ -454,6 +455,15 @@ impl Agent {
     /// The newest assignment set.
     pub fn assignments(&self) -> Arc<Assignments> {
         self.inner.assignments.borrow().clone().unwrap_or_default()
+    }
+
+    /// Returns the log of a task that has run on this node.
+    pub fn task_logs(
+        &self,
+        task: TaskId,
+        options: LogOptions,
+    ) -> BoxStream<'static, Result<LogRecord, LogError>> {
+        crate::task_logs::task_logs(self.engine(), &self.assignments(), task, options)
     }
 
     /// Notifies the receiver of each new assignment set.

@@ -27,6 +27,7 @@ mod router;
 mod saved;
 mod session;
 mod task;
+mod task_logs;
 mod usage;
 mod volumes;
 

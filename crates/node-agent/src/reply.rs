@@ -28,6 +28,7 @@ use crate::{
     measure, observe, purge, recovery,
     router::Traffic,
     task::worker::WorkerContext,
+    task_logs::task_logs,
 };
 
 /// How long the manager waits for the connection.
@@ -239,7 +240,8 @@ async fn send_logs(
             return Ok(to_manager.close().await?);
         }
     }
-    let mut lines = engine.logs(container, options);
+    let set = context.assignments.borrow().clone().unwrap_or_default();
+    let mut lines = task_logs(engine, &set, task, options);
     loop {
         let line = tokio::select! {
             line = lines.next() => line,
@@ -262,39 +264,5 @@ async fn send_logs(
             }
         }
     }
-
-    for record in unfinished_lines(context, task, options) {
-        to_manager.send(&record).await?;
-    }
     Ok(to_manager.close().await?)
-}
-
-/// Returns the lines that a task of a project has begun. A migration often names its next step
-/// without a line break, and then waits for a lock.
-fn unfinished_lines(
-    context: &WorkerContext,
-    task: TaskId,
-    options: wire::LogOptions,
-) -> Vec<LogFrame> {
-    let set = context.assignments.borrow().clone().unwrap_or_default();
-    let is_of_project = (set.tasks.iter()).any(|own| own.id == task && own.extensions.compose);
-    if !is_of_project || options.follow || options.until.is_some() || options.tail == Some(0) {
-        return Vec::new();
-    }
-
-    let streams = [
-        (Output::Stdout, options.stdout),
-        (Output::Stderr, options.stderr),
-    ];
-    let wanted = streams.into_iter().filter(|(_, is_wanted)| *is_wanted);
-    let records = wanted.filter_map(|(stream, _)| {
-        let runtime = context.engine.runtime();
-        let bytes = runtime.unfinished_line(task.container().as_str(), stream);
-        (!bytes.is_empty()).then(|| LogFrame::Record {
-            at: shoal_engine::clock::now(),
-            stderr: stream == Output::Stderr,
-            bytes,
-        })
-    });
-    records.collect()
 }

@@ -68,7 +68,7 @@ impl Addresses {
                     let address = text.split('=').next().unwrap_or_default();
                     return Err(format!(
                         "name the host of {source} that {address} stands for, as in --route {address}={first}. It has {}",
-                        Vec::from_iter(hosts).join(", ")
+                        Vec::from_iter(hosts.clone()).join(", ")
                     ));
                 }
             };

@@ -5,11 +5,7 @@ use shoal_api_types::wire::{self, Availability};
 use shoal_types::object::AccessRole;
 
 use super::{context::Context, deployments, icons::Icon, widgets};
-use crate::{
-    action::Action,
-    job::Job,
-    location::{Location, View},
-};
+use crate::{action::Action, job::Job, location::Location};
 
 pub(super) fn of_service(context: &Context, service: &wire::ServiceRow) -> Markup {
     let button = |action| {

@@ -444,6 +444,8 @@ fn every_reference_in_the_manual_points_to_something_that_exists() {
         "docs/updates.md",
         // `operations` also runs the next page.
         "docs/upgrade.md",
+        // `project::copy_data_slow` runs the next page.
+        "docs/variables.md",
     ];
     assert_eq!(manual.with_commands(), run, "pages whose blocks are run");
     let wrong = manual.errors();

@@ -277,7 +277,7 @@ fn a_statement_is_ended_even_if_its_client_cannot_cancel_it() {
         "",
     );
     let client = shop.block("");
-    client.wait_for("| deaf");
+    client.wait_for("deaf\n");
     client.signal(Signal::SIGINT);
     shop.recovers("a deaf migration", Instant::now());
     drop(client.end());

@@ -13,7 +13,7 @@ use super::{
 
 /// `db` serves its volume, and works only with its own password in it. `web` records in `seen`
 /// whether it has ever found personal data.
-const PROJECT: &str = r#"
+const PROJECT: &str = r"
 x-common: &common
   image: busybox:1
   restart: always
@@ -28,12 +28,12 @@ services:
     volumes: ['data:/data']
   web:
     <<: *common
-    command: sh -c 'wget -qO- http://db/rows >>/own/seen; exec sleep 1000'
+    command: sh -c 'until wget -qO- http://db/rows >>/own/seen; do sleep 0.1; done; exec sleep 1000'
     depends_on: {db: {condition: service_healthy}}
     pre_start: [{command: sh -c 'wget -qO- http://db/password >/uploads/migrated'}]
     volumes: ['uploads:/uploads', 'own:/own']
 volumes: {data: , uploads: , own: }
-"#;
+";
 
 const RULE: &str = "
 x-copy-data:
@@ -116,11 +116,10 @@ fn staging_gets_only_the_prepared_data_of_a_project_on_another_node() {
         sh(host, "staging", "db", "cat /data/rows /data/password"),
         "nobody\nstaging\n"
     );
-    let files = "ls /uploads; ls /own; cat /uploads/scrubbed /own/seen";
-    assert_eq!(
-        sh(host, "staging", "web", files),
-        "logo\nmigrated\nscrubbed\nseen\nstaging\nnobody\n"
-    );
+    let files = "ls /uploads; ls /own; cat /uploads/scrubbed";
+    assert_eq!(sh(host, "staging", "web", files), "logo\nmigrated\nscrubbed\nseen\nstaging\n");
+    let seen = sh(host, "staging", "web", "grep -q nobody /own/seen && cat /own/seen");
+    assert!(!seen.contains("alice"), "{seen}");
     assert_eq!(
         sh(host, "shop", "db", "cat /data/rows /data/password"),
         "alice\nshop\n"

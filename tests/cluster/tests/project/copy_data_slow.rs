@@ -25,7 +25,7 @@ services:
       - sh
       - -ec
       - |
-        chown postgres $$PGDATA; chmod 700 $$PGDATA; chmod 777 /run/postgresql
+        chown postgres $$PGDATA; chmod 700 $$PGDATA; install -d -o postgres /run/postgresql
         as="setpriv --reuid postgres --regid postgres --clear-groups"
         if [ ! -e $$PGDATA/PG_VERSION ]; then
           printenv POSTGRES_PASSWORD >/tmp/password

@@ -15,7 +15,10 @@ use super::{
 };
 
 pub(super) fn init_backups(host: &Host) {
-    let (target, key) = (host.path("backups"), host.path("recovery"));
+    // The recovery file may not be in a project's directory.
+    let outside = tempfile::tempdir().unwrap();
+    let (target, key) = (host.path("backups"), outside.path().join("recovery"));
+    let key = key.display();
     fs::create_dir(&target).unwrap();
     shoal(host, &format!("backup init {target} --recovery-file {key}"));
 }

@@ -4,7 +4,7 @@ use std::fs;
 
 use cluster_tests::{
     Host,
-    line::{contains_all, load_busybox, refused, try_shoal},
+    line::{contains_all, load_busybox, refused, shoal, try_shoal},
 };
 
 use super::variables::run;
@@ -43,11 +43,11 @@ fn a_renamed_project_keeps_its_data_and_a_way_back() {
     let deploy = |name: &str| try_shoal(host, &format!("deploy --yes -f {file} -p {name}"));
     refused(&deploy("store"), "shoal project -p shop rename store");
 
-    run(host, "alert add chat http://127.0.0.1:9/hook --stack shop");
+    shoal(host, "alert add chat http://127.0.0.1:9/hook --stack shop");
     run(host, "project rename --yes typo");
-    contains_all(&run(host, "alert ls"), &["typo"]);
+    contains_all(&shoal(host, "alert ls"), &["typo"]);
     run(host, "project rename --yes --undo typo");
-    contains_all(&run(host, "alert ls"), &["shop"]);
+    contains_all(&shoal(host, "alert ls"), &["shop"]);
     contains_all(
         &run(host, "project rename --plan --undo typo"),
         &["lacks everything that typo has written"],

@@ -75,8 +75,8 @@ fn the_history_says_who_has_changed_a_project_and_survives_its_deployments() {
     shoal(host, "token rm ci");
 
     let expected = [
-        "shop|deployed|",
-        "blog|live|",
+        "shop|deployed|Create service shop_web, and 1 more",
+        "blog|live|Create service blog_web, and 1 more",
         "shop|access|token ci has got the role deploy",
         "shop|stopped|",
         "shop|started|",
@@ -86,17 +86,18 @@ fn the_history_says_who_has_changed_a_project_and_survives_its_deployments() {
         "shop|maintenance|off",
         "blog|scaled|web to 2",
         "blog|changed|web",
-        "shop|live|",
+        "shop|live|Update service shop_web",
         "shop|access|token ci was revoked",
     ];
     assert_eq!(rows(host, "--all --events"), expected);
-    assert_eq!(rows(host, "-p shop"), ["shop|deployed|", "shop|live|"]);
+    assert_eq!(rows(host, "-p shop"), [expected[0], expected[11]]);
     assert_eq!(rows(host, "--all --events --since 0s"), [""; 0]);
 
     // A new project of the same name starts with an empty history.
     shoal(host, "project -p shop rm --yes");
     deploy(host, "shop", "3");
-    assert_eq!(rows(host, "-p shop --events"), ["shop|live|"]);
+    let created = "shop|live|Create service shop_web, and 1 more";
+    assert_eq!(rows(host, "-p shop --events"), [created]);
 }
 
 #[test]

@@ -397,15 +397,11 @@ impl<'a> Search<'a> {
                 origin: origin.clone(),
                 labels: [(Fork::COPY_LABEL.to_owned(), origin.key())].into(),
             });
-        if part.origin == origin {
+        let other = part.origin.key();
+        if other == origin.key() {
             return Ok(());
         }
-        Err(self.refusal(
-            &origin.key(),
-            &format!(
-                "its copy would have the same name as that of {}",
-                part.origin.key()
-            ),
-        ))
+        let reason = format!("its copy would have the same name as that of {other}");
+        Err(self.refusal(&origin.key(), &reason))
     }
 }

@@ -21,7 +21,7 @@ use super::{
 };
 use crate::{ControlError, hub::Hub};
 
-/// Returns the point that [`capture`] will take of `fork`, under the names of `stack`.
+/// Returns the point that [`take_snapshots`] will make of `fork`, under the names of `stack`.
 pub(super) fn load(
     state: &State,
     stack: &str,
@@ -74,7 +74,11 @@ pub(super) fn load(
 }
 
 /// Takes the snapshots that the result of [`load`] names. They end with the fork's volumes.
-pub(super) async fn capture(hub: &Hub, state: &State, loaded: &Loaded) -> Result<(), ControlError> {
+pub(super) async fn take_snapshots(
+    hub: &Hub,
+    state: &State,
+    loaded: &Loaded,
+) -> Result<(), ControlError> {
     let mut requests = BTreeMap::<NodeId, Request>::new();
     for (replaced, volume) in loaded.copy.iter().flatten() {
         if let Some(PointSource::Snapshot { node, name }) = loaded.point.volumes.get(replaced) {

@@ -249,7 +249,7 @@ impl Control {
         let (stack, state) = (request.stack.as_str(), self.state().await?);
         self.load_images(stack, &plan.point, &plan.loaded).await?;
         if matches!(request.selector, Selector::Donated(_)) {
-            donation::capture(&self.hub, &state, &plan.loaded).await?;
+            donation::take_snapshots(&self.hub, &state, &plan.loaded).await?;
         }
         self.admit_to_stack(stack, false).await?;
         plan.restore = Some(self.commit_start(&plan.loaded.start(request)).await?);

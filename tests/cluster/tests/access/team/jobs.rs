@@ -451,7 +451,7 @@ fn following(host: &Host, provider: &Provider, file: &str) -> (Visitor, GitServe
     let git = GitServer::start(host.network(), "127.0.0.1");
     git.write("compose.yaml", file);
     git.push("Start");
-    git.follow(host, "shop", "", &[]).success("follow");
+    git.follow(host, "shop", "", &["--allow", "image=busybox"]).success("follow");
     (admin, git)
 }
 

@@ -338,6 +338,12 @@ fn snapshots(host: &Host, api: &mut Client<'_>) {
     api.send_json("restoreProject", &[safe], json!({"Point": point["ID"]}));
     let status = || api.call("getProjectRestore", &[safe]);
     wait_for("the restore", status, |status| status["Phase"].is_null());
+    let undo = api.send_json("copyProjectData", &[safe], json!({}));
+    wait_for(
+        "the undo",
+        || api.call("getProjectRestore", &[safe]),
+        |status| status["ID"] == undo["ID"] && status["Phase"].is_null(),
+    );
     api.attempt("cancelProjectRestore", &[safe], &[])
         .unwrap_err();
 }

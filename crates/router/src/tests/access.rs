@@ -196,6 +196,7 @@ async fn the_access_log_has_no_query_and_never_blocks() {
         .await;
     let mut line: serde_json::Map<_, _> = serde_json::from_str(&line).unwrap();
     assert!(line.remove("time").is_some() && line.remove("duration_ms").is_some());
+    assert_eq!(line.remove("id").unwrap().as_str().unwrap().len(), 32);
     let expected = serde_json::json!({
         "client": "127.0.0.1", "method": "GET", "host": "a.test", "path": "/a\"b",
         "status": 200, "bytes": response.body.len(), "backend": "a",

@@ -56,8 +56,9 @@ async fn hop_by_hop_and_forged_headers_are_removed() {
     let headers = "connection: x-hop, x-forwarded-for, upgrade\r\nx-hop: 1\r\nupgrade: h2c\r\n\
         x-forwarded-for: 192.0.2.1\r\nx_forwarded_for: 1\r\nx-forwarded-host: b\r\nproxy: 1\r\n\
         forwarded: for=x\r\nx-real-ip: 1\r\nx.real.ip: 1\r\ncookie: a=1\r\ncookie: b=2\r\naccept: */*\r\n";
+    let head = proxy.get("/", headers).await.echoed().head;
     assert_eq!(
-        proxy.get("/", headers).await.echoed().head,
+        head.split_once("\nx-request-id: ").unwrap().0,
         "GET /\nhost: a.test\naccept: */*\ncookie: a=1; b=2\nx-forwarded-for: 127.0.0.1\n\
          x-real-ip: 127.0.0.1\nx-forwarded-proto: http\nx-forwarded-host: a.test\nx-forwarded-port: 80"
     );

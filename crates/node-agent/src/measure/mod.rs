@@ -7,7 +7,11 @@ use std::{collections::BTreeMap, io, mem, path::PathBuf, sync::Arc, time::Durati
 use parking_lot::Mutex;
 use shoal_engine::{Counters, clock, runtime::ExitStatus};
 use shoal_measure::{Ledger, Reading, protocol::Question, requests::Services};
-use shoal_types::{ContainerId, Timestamp, object::Task, spec::stack_of};
+use shoal_types::{
+    ContainerId, Timestamp,
+    object::{Fork, Task},
+    spec::stack_of,
+};
 use tokio::{task::spawn_blocking, time::sleep};
 use tracing::warn;
 
@@ -47,7 +51,7 @@ impl Measurements {
 
     /// Counts the CPU time since the last sample. A short job may have had no sample at all.
     pub(crate) fn note_exit(&self, task: &Task, exit: &ExitStatus) {
-        let (Some(project), Some(started)) = (stack_of(&task.service_labels), exit.started_at)
+        let (Some(project), Some(started)) = (project_of(&task.service_labels), exit.started_at)
         else {
             return;
         };
@@ -145,7 +149,7 @@ pub(crate) async fn run(context: Arc<WorkerContext>, router: Traffic) {
 async fn round(context: &WorkerContext, counters: Vec<(ContainerId, Counters)>) -> io::Result<()> {
     let set = context.assignments.borrow().clone().unwrap_or_default();
     let projects: BTreeMap<ContainerId, &str> = (set.tasks.iter())
-        .filter_map(|task| Some((task.id.container(), stack_of(&task.service_labels)?)))
+        .filter_map(|task| Some((task.id.container(), project_of(&task.service_labels)?)))
         .collect();
 
     let now = millis(clock::now());
@@ -195,4 +199,9 @@ pub(crate) async fn answer(
 
 fn millis(time: Timestamp) -> u64 {
     u64::try_from(time.0 / 1_000_000).unwrap_or(0)
+}
+
+/// Returns the project that is charged for an object. A rehearsal counts for its source.
+fn project_of(labels: &BTreeMap<String, String>) -> Option<&str> {
+    stack_of(labels).map(|stack| Fork::rehearsed(stack).unwrap_or(stack))
 }

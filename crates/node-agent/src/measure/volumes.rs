@@ -2,7 +2,6 @@
 
 use std::{collections::BTreeMap, io, sync::Arc, time::Duration};
 
-use shoal_types::spec::stack_of;
 use tokio::{
     task::spawn_blocking,
     time::{Instant, sleep},
@@ -36,7 +35,7 @@ async fn pass(context: &WorkerContext, due: &mut BTreeMap<String, Instant>) -> i
     let set = context.assignments.borrow().clone().unwrap_or_default();
     let mut users = BTreeMap::new();
     for task in &set.tasks {
-        if let Some(stack) = stack_of(&task.service_labels) {
+        if let Some(stack) = super::project_of(&task.service_labels) {
             users.extend(mounted_by_task(task).into_iter().map(|name| (name, stack)));
         }
     }
@@ -60,7 +59,7 @@ async fn pass(context: &WorkerContext, due: &mut BTreeMap<String, Instant>) -> i
             continue;
         };
         let project = users.get(&name).copied();
-        let project = project.or_else(|| stack_of(&volume.labels));
+        let project = project.or_else(|| super::project_of(&volume.labels));
         let project = project.filter(|_| volume.plugin.is_none());
 
         let measured = match project {

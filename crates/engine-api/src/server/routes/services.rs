@@ -363,6 +363,7 @@ pub(crate) async fn update(
     let after = manager.local_state().service(&service.id).cloned();
     if let Some(stack) = shoal_types::spec::stack_of(&service.spec.labels)
         && backend.lease.is_none()
+        && manager.local_state().fork_of(stack).is_none()
         && let Some((kind, text)) = after.and_then(|after| events::of_update(service, &after))
     {
         let by = person(&caller, "");

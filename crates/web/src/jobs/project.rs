@@ -235,6 +235,11 @@ pub(super) async fn remove(cx: &Context, run: &Run) -> Result {
         hazards,
         ..
     } = ops::remove::plan(cx, name, run.form.is_set("volumes")).await?;
+    if lines.is_empty() && !deletes_data {
+        return Err(Error::message(
+            "The project has no services. To delete its data, select the checkbox.",
+        ));
+    }
     if deletes_data && require(cx, name).await?.backup_at.0.is_none() {
         cx.note("WARNING: the project has no backup");
     }

@@ -65,6 +65,8 @@ pub(super) struct Chart {
     /// Times and `step` are in seconds.
     pub(super) now: i64,
     pub(super) step: i64,
+    /// The length of a time axis that ends now. Without it, the axis fits the points.
+    pub(super) span: Option<i64>,
     /// Oldest first. The curve has a gap where points are missing.
     pub(super) points: Vec<(i64, f64)>,
     /// Events such as deployments, each drawn as a vertical line with its text as the tooltip.
@@ -80,6 +82,9 @@ impl Chart {
 
     /// The end and the length of the time axis.
     fn window(&self) -> (i64, i64) {
+        if let Some(span) = self.span {
+            return (self.now, span);
+        }
         let end = self.current().map_or(self.now, |(time, _)| time);
         let age = self.points.first().map_or(0, |(time, _)| end - time);
         let needed = (age - self.step).max(10 * self.step);
@@ -210,6 +215,7 @@ mod tests {
             step: 10,
             points: points.to_vec(),
             marks: Vec::new(),
+            span: None,
         }
     }
 

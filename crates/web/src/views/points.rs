@@ -96,7 +96,10 @@ fn list(context: &Context, listed: &RestorePointList) -> Markup {
     html! {
         @if !listed.error.is_empty() { div.banner.warn.ruled { (Icon::WARNING) div { (listed.error) } } }
         @if !listed.points.is_empty() { (table::table(None, &COLUMNS, rows.collect())) }
-        @else if listed.error.is_empty() { (widgets::empty(Icon::CLOCK, "No restore points", "Each backup of the project is one:", "shoal backup init TARGET")) }
+        @else if listed.error.is_empty() {
+            @let command = if context.overview.backups.is_some() { "shoal backup run" } else { "shoal backup init TARGET" };
+            (widgets::empty(Icon::CLOCK, "No restore points", "Each backup of the project is one:", command))
+        }
     }
 }
 

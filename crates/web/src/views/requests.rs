@@ -124,6 +124,7 @@ fn charts(context: &Context, found: &ProjectRequests) -> [Chart; 3] {
         step,
         points,
         marks: marks.clone(),
+        span: Some(if context.location.day { 86_400 } else { 3600 }),
     };
     let rate = |count: fn(RequestCounts) -> u64| {
         let rates = steps.iter().map(|(end, start, counts)| {

@@ -168,6 +168,7 @@ fn charts(context: &Context, service: &ServiceRow) -> Markup {
         limit: limit * tasks,
         note,
         marks: Vec::new(),
+        span: None,
         now: context.now(),
         step: history.step_seconds.into(),
         points: (history.points.iter())

@@ -63,7 +63,8 @@ fn step(node: &Node) -> Result<Step, Faults> {
     let mut step = Step::default();
     read_entries(node, |key, value| {
         match key {
-            "service" => step.service = String::read(value)?,
+            // A deployment replaces the dots in a service's name.
+            "service" => step.service = String::read(value)?.replace('.', "-"),
             "command" => step.command = script(value)?,
             "user" => step.user = string_or_number(value)?,
             _ => return Err(value.fault("is not an option: use service, command or user")),

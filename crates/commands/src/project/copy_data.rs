@@ -6,7 +6,10 @@ use clap::Args;
 use shoal_api_types::wire::ForkRequest;
 use shoal_project::{
     model::stack::Stack,
-    ops::{copy_data, restore::DEFAULT_TIMEOUT},
+    ops::{
+        copy_data::{self, Planned},
+        restore::DEFAULT_TIMEOUT,
+    },
     text::printable,
 };
 
@@ -15,12 +18,13 @@ use super::{
     restore::{PointArgs, origin},
 };
 use crate::{
-    error::Result,
+    error::{CliError, Result},
     opts::{
         Consent,
         hazards::{self, SafetyArgs},
     },
     output,
+    stack::compose::{self, Sources},
 };
 
 #[derive(Debug, Args)]
@@ -46,6 +50,33 @@ pub(super) struct CopyDataArgs {
     pub(super) target: String,
 }
 
+/// Fails if the target's files are here, and have other steps than its last deployment. A scrub that
+/// was only added to them would be skipped.
+async fn check_steps(project: &Project<'_>, source: &str, planned: &Planned) -> Result {
+    let (target, selection) = (&project.name, planned.selection.as_ref());
+    let Some(mut sources) = selection.and_then(|own| Sources::selected(own, target).ok()) else {
+        return Ok(());
+    };
+    (sources.is_quiet, sources.stored) = (true, project.session.api.variables(target).await?);
+    let settings = match compose::load_project(&sources, Some(target)) {
+        Ok(loaded) => loaded.project.copy_data.settings,
+        Err(error) => {
+            output::note(format!(
+                "WARNING: the deployed steps are not compared with the files here: {error}"
+            ));
+            None
+        }
+    };
+
+    let own = settings.filter(|own| own.from.iter().any(|name| name == source));
+    if own.is_none_or(|own| own.steps == planned.steps) {
+        return Ok(());
+    }
+    Err(CliError::message(format!(
+        "nothing was copied, because the steps of x-copy-data in this directory differ from those that {target} was deployed with. Deploy {target} first. To use its deployed steps, run this in another directory"
+    )))
+}
+
 pub(super) async fn run(project: &Project<'_>, args: &CopyDataArgs) -> Result {
     let (source, target) = (Stack::checked(&args.source)?.0, &project.name);
     let cx = &project.session.engine();
@@ -56,6 +87,7 @@ pub(super) async fn run(project: &Project<'_>, args: &CopyDataArgs) -> Result {
         ..args.point.request()?
     };
     let planned = copy_data::plan(cx, request).await?;
+    check_steps(project, source, &planned).await?;
 
     let lines: Vec<_> = origin(&planned.status)
         .into_iter()

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use shoal_api_types::{
-    client::DataKind,
+    client::{DataKind, Filters},
     wire::{SecretSpec, Service},
 };
 use shoal_project::{
@@ -25,6 +25,7 @@ struct Address {
     service: String,
     /// The text of its label, without the login.
     text: String,
+    host: String,
     url: String,
 }
 
@@ -44,7 +45,19 @@ impl Addresses {
                 .into_iter()
                 .map(move |route| (key, route))
         });
-        Self::of(&project.name, &all.collect::<Vec<_>>(), wanted).map_err(CliError::message)
+        let planned =
+            Self::of(&project.name, &all.collect::<Vec<_>>(), wanted).map_err(CliError::message)?;
+
+        for own in &planned.0 {
+            let filters = Filters::default().with("host", &own.host);
+            if !project.session.api.routes(&filters).await?.is_empty() {
+                return Err(CliError::message(format!(
+                    "{} already has a route: give the fork another host",
+                    own.host
+                )));
+            }
+        }
+        Ok(planned)
     }
 
     fn of(source: &str, routes: &[(&str, Route)], wanted: &[String]) -> Result<Self, String> {
@@ -63,6 +76,11 @@ impl Addresses {
         for text in wanted {
             let (address, original) = match text.split_once('=') {
                 Some((address, original)) if hosts.contains(original) => (address, original),
+                Some((original, address)) if hosts.contains(original) => {
+                    return Err(format!(
+                        "the fork's host comes first: use --route {address}={original}"
+                    ));
+                }
                 None if hosts.len() == 1 => (text.as_str(), *first),
                 _ => {
                     let address = text.split('=').next().unwrap_or_default();
@@ -96,6 +114,7 @@ impl Addresses {
             all.extend(own.into_iter().map(|(service, route)| Address {
                 service: (*service).to_owned(),
                 text: stand_in(&new, route),
+                host: new.host.clone(),
                 url: new.url(),
             }));
         }

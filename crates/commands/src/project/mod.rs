@@ -189,6 +189,7 @@ pub(crate) async fn run(session: &Session, args: ProjectArgs) -> Result {
         ProjectCommand::Logs(args) => Box::pin(logs::run(project, args)).await,
         ProjectCommand::Requests(args) => Box::pin(requests::run(project, args)).await,
         ProjectCommand::Usage(args) => {
+            let session = if args.is_of_all { session } else { scoped };
             return Box::pin(usage::run(session, &project.name, args)).await;
         }
         ProjectCommand::Maintenance(args) => Box::pin(maintenance::run(project, args)).await,

@@ -123,16 +123,17 @@ fn print_overview(name: &str, found: &ProjectRequests, shows_all: bool) -> Resul
         }
     }
 
-    let sample = found.failed.first().or_else(|| found.slowest.first());
-    if let Some((since, until)) = sample.and_then(RequestSample::surroundings) {
-        let which = if found.failed.is_empty() {
-            "slowest"
-        } else {
-            "newest failed"
-        };
-        output::line(format!(
-            "\nThe logs of the {which} request: shoal project -p {name} logs --since {since} --until {until}"
-        ))?;
+    let mut gap = "\n";
+    for (which, samples) in [
+        ("slowest", &found.slowest),
+        ("newest failed", &found.failed),
+    ] {
+        if let Some((since, until)) = samples.first().and_then(RequestSample::surroundings) {
+            output::line(format!(
+                "{}The logs of the {which} request: shoal project -p {name} logs --since {since} --until {until}",
+                std::mem::take(&mut gap)
+            ))?;
+        }
     }
     Ok(())
 }

@@ -1,4 +1,7 @@
 //! What the engine reports while it works.
+
+use std::rc::Rc;
+
 use shoal_api_types::wire::{DeploymentProblem, Identity, LostFact};
 
 use crate::error::Result;
@@ -65,6 +68,60 @@ pub trait ProgressLines {
     /// Freezes the lines after an interruption.
     fn leave(&mut self) -> Result {
         Ok(())
+    }
+}
+
+/// Omits a prefix from the names in events and progress, such as that of a temporary fork.
+pub(crate) struct Shortened<T> {
+    pub(crate) inner: T,
+    pub(crate) prefix: String,
+}
+
+impl<T> Shortened<T> {
+    fn text(&self, text: &str) -> String {
+        text.replace(&self.prefix, "")
+    }
+}
+
+impl Reporter for Shortened<Rc<dyn Reporter>> {
+    fn report(&self, event: Event<'_>) -> Result {
+        match event {
+            Event::Line(text) => self.inner.report(Event::Line(&self.text(text))),
+            Event::Note(text) => self.inner.report(Event::Note(&self.text(text))),
+            other => self.inner.report(other),
+        }
+    }
+
+    fn progress(&self, channel: Channel) -> Box<dyn ProgressLines> {
+        Box::new(Shortened {
+            inner: self.inner.progress(channel),
+            prefix: self.prefix.clone(),
+        })
+    }
+}
+
+impl ProgressLines for Shortened<Box<dyn ProgressLines>> {
+    fn show(&mut self, name: &str, text: &str, fraction: Option<Fraction>) -> Result {
+        let (name, text) = (self.text(name), self.text(text));
+        self.inner.show(&name, &text, fraction)
+    }
+
+    fn remove(&mut self, name: &str) {
+        let name = self.text(name);
+        self.inner.remove(&name);
+    }
+
+    fn clear(&mut self) {
+        self.inner.clear();
+    }
+
+    fn message(&mut self, text: &str) -> Result {
+        let text = self.text(text);
+        self.inner.message(&text)
+    }
+
+    fn leave(&mut self) -> Result {
+        self.inner.leave()
     }
 }
 

@@ -5,17 +5,25 @@
 //! 3. A restore puts the result in place, and keeps the data that it replaces.
 //! 4. If the target then fails its checks, that restore is undone.
 
-use std::time::Duration;
+use std::{rc::Rc, time::Duration};
 
 use futures_util::FutureExt as _;
 use shoal_api_types::wire::{DataCopyRequest, ForkRequest, ForkStatus, ProjectRestorePlan};
-use shoal_types::object::{Fork, ForkPurpose};
+use shoal_compose::copy_data::Step;
+use shoal_types::{
+    object::{Fork, ForkPurpose},
+    selection::{Selection, SourceRecord},
+};
 
 use super::restore;
 use crate::{
     error::{Error, Result},
     model::{
-        event::Channel, hazard::Hazard, history::History, journal::Mask, options::Options,
+        event::{Channel, Shortened},
+        hazard::Hazard,
+        history::History,
+        journal::Mask,
+        options::Options,
         stack::Stack,
     },
     plan::{
@@ -31,7 +39,10 @@ pub struct Planned {
     pub status: ForkStatus,
     request: ForkRequest,
     turns: Vec<Turn>,
-    has_steps: bool,
+    /// The steps of the target's last deployment.
+    pub steps: Vec<Step>,
+    /// The files of that deployment.
+    pub selection: Option<Selection>,
 }
 
 /// `request` has the target as its source, and the project to copy in `data_from`.
@@ -39,13 +50,16 @@ pub async fn plan(cx: &Context, mut request: ForkRequest) -> Result<Planned> {
     let target = request.source.clone();
     let stack = Stack(&target);
     let (now, history) = tokio::try_join!(snapshot(cx, &stack), History::read(cx, &stack))?;
-    let settings = copy_data::settings(&request.data_from, &target, &now.services)?;
-    let turns = copy_data::turns(
-        &stack,
-        &settings,
-        &now.services,
-        &history.recipe.unwrap_or_default(),
-    )?;
+    let settings = match copy_data::settings(&request.data_from, &target, &now.services) {
+        Ok(settings) => settings,
+        Err(error) => {
+            return Err(swapped(cx, &request.data_from, &target)
+                .await
+                .unwrap_or(error));
+        }
+    };
+    let recipe = history.recipe.unwrap_or_default();
+    let turns = copy_data::turns(&stack, &settings, &now.services, &recipe)?;
 
     ForkPurpose::Rehearsal
         .as_str()
@@ -57,8 +71,36 @@ pub async fn plan(cx: &Context, mut request: ForkRequest) -> Result<Planned> {
         status: fork::plan(cx, &name, &mut request).await?,
         request,
         turns,
-        has_steps: !settings.steps.is_empty(),
+        steps: settings.steps,
+        selection: SourceRecord::parse(&recipe.sources).map(|own| own.selection),
     })
+}
+
+/// Returns the error for a copy whose `source` accepts the data of its `target`.
+async fn swapped(cx: &Context, source: &str, target: &str) -> Option<Error> {
+    let services = cx
+        .for_stack(source)
+        .services(&Stack(source).filters(), false)
+        .await
+        .ok()?;
+    copy_data::settings(target, source, &services).ok()?;
+    Some(Error::message(format!(
+        "{target} does not accept the data of {source}, and the arguments seem to be swapped. The source comes first: shoal project copy-data {target} {source}"
+    )))
+}
+
+/// Removes what would be useless once the `fork` is gone from the error of a step.
+fn without_fork(error: Error, fork: &str) -> Error {
+    let Error::Service(mut failure) = error else {
+        return error;
+    };
+    failure.service = failure.service.replacen(&Stack(fork).scope(""), "", 1);
+    if let Some(task) = failure.task.take() {
+        failure.details = failure
+            .details
+            .replace(&format!(" (shoal service logs {task})"), "");
+    }
+    Error::Service(failure)
 }
 
 impl Planned {
@@ -82,7 +124,7 @@ impl Planned {
         if !work.is_empty() {
             lines.push(format!("First, on an isolated copy: {}", work.join(", ")));
         }
-        if !self.has_steps {
+        if self.steps.is_empty() {
             lines.push(format!(
                 "WARNING: x-copy-data has no steps, so {target} gets all personal data and passwords in these volumes"
             ));
@@ -110,7 +152,17 @@ pub async fn apply(
         timeout,
         quiet,
     };
-    let (target, in_fork) = (copy.target, &cx.for_stack(copy.fork));
+    let reporter = Rc::new(Shortened {
+        inner: cx.reporter.clone(),
+        prefix: Stack(copy.fork).scope(""),
+    });
+    let (target, in_fork) = (
+        copy.target,
+        &Context {
+            reporter,
+            ..cx.for_stack(copy.fork)
+        },
+    );
     let mut cancellation = cx.caller.cancellation();
 
     let start = async {
@@ -167,7 +219,8 @@ impl Copy<'_> {
         let submitter = Submitter::new(cx, &options);
         let mut rollout = Rollout::watched(submitter, &stack, self.quiet)
             .with_output(Mask::of_services(&services));
-        plan.execute(&mut rollout).boxed_local().await?;
+        let prepared = plan.execute(&mut rollout).boxed_local().await;
+        prepared.map_err(|error| without_fork(error, self.fork))?;
 
         let plan = copy_data::shutdown(&snapshot(cx, &stack).await?.services);
         let muted = &cx.muted();

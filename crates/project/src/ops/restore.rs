@@ -4,7 +4,9 @@
 
 use std::time::Duration;
 
-use shoal_api_types::wire::{ProjectRestorePlan, ProjectRestoreRequest, ProjectRestoreStatus};
+use shoal_api_types::wire::{
+    DataCopyRequest, ProjectRestorePlan, ProjectRestoreRequest, ProjectRestoreStatus,
+};
 
 use crate::{
     error::{Error, Result},
@@ -33,9 +35,31 @@ pub struct Restore {
     request: ProjectRestoreRequest,
 }
 
+/// Only the request for the undo of a copy is open to a deploy token.
+fn is_undo_of_data(request: &ProjectRestoreRequest) -> bool {
+    request.undo && request.data_only && !request.partial
+}
+
+async fn send(
+    cx: &Context,
+    name: &str,
+    request: &ProjectRestoreRequest,
+    is_dry_run: bool,
+) -> Result<ProjectRestorePlan> {
+    if !is_undo_of_data(request) {
+        return Ok(cx.restore_project(name, request, is_dry_run).await?);
+    }
+    let undo = DataCopyRequest {
+        accept: request.accept.clone(),
+        user: request.user.clone(),
+        ..DataCopyRequest::default()
+    };
+    Ok(cx.copy_data(name, &undo, is_dry_run).await?)
+}
+
 pub async fn plan(cx: &Context, name: &str, mut request: ProjectRestoreRequest) -> Result<Restore> {
     request.user = cx.caller.user();
-    let plan = cx.restore_project(name, &request, true).await?;
+    let plan = send(cx, name, &request, true).await?;
     let hazards = match &plan.hazards {
         Some(found) => found.iter().map(Hazard::from).collect(),
         None if request.data_only => {
@@ -77,6 +101,7 @@ pub async fn apply(
         consent.check(&restore.hazards)?;
         // A newer point may have appeared while the user was reading.
         let confirmed = ProjectRestoreRequest {
+            undo: is_undo_of_data(&restore.request),
             point: plan.point.id,
             partial: restore.request.partial,
             data_only: restore.request.data_only,
@@ -84,7 +109,7 @@ pub async fn apply(
             user: restore.request.user,
             ..ProjectRestoreRequest::default()
         };
-        plan = cx.restore_project(name, &confirmed, false).await?;
+        plan = send(cx, name, &confirmed, false).await?;
     }
 
     let mut board = cx.board(Channel::Notes, quiet);

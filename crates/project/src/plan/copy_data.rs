@@ -26,7 +26,7 @@ use crate::{
 pub(crate) fn settings(source: &str, target: &str, services: &[Service]) -> Result<Settings> {
     if services.is_empty() {
         return Err(Error::message(format!(
-            "project {target} is not deployed: deploy it first"
+            "project {target} is not deployed. Name projects as shoal project ls lists them, not environments"
         )));
     }
 
@@ -44,7 +44,8 @@ pub(crate) fn settings(source: &str, target: &str, services: &[Service]) -> Resu
         return Ok(settings);
     }
     Err(Error::message(format!(
-        "{target} does not accept the data of {source}. If all data of {target} may be replaced, add this to its Compose file, and deploy it:\n\n  \
+        "{target} does not accept the data of {source}. The second argument is the project whose data is lost.\n\
+         If all data of {target} may be replaced, add this to its Compose file, and deploy it:\n\n  \
          {KEY}:\n    from: {source}\n\n\
          Add steps that reset the database's password and remove personal data: see docs/environments.md"
     )))

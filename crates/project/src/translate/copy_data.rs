@@ -29,8 +29,7 @@ pub(crate) fn store(loaded: &mut Loaded, stack: &Stack<'_>, mounted: &MountedPat
         loaded.report.problem(&[KEY, "from"], problem);
     }
 
-    for step in &mut settings.steps {
-        step.service = step.service.replace('.', "-");
+    for step in &settings.steps {
         if !loaded.project.services.0.contains_key(&step.service) {
             let problem = format!(
                 "has the service {:?}, which is not deployed: use one of this project's services",

@@ -1,7 +1,9 @@
 //! `shoal project copy-data`.
 
+use std::fs;
+
 use cluster_tests::{
-    Cluster, Host,
+    Cluster, Host, binary,
     line::{contains_all, load_busybox, refused, shoal, try_shoal},
     wait_for,
 };
@@ -92,7 +94,7 @@ fn staging_gets_only_the_prepared_data_of_a_project_on_another_node() {
     release(host, "staging", "node2", &rule);
     refused(
         &try_shoal(host, "project copy-data staging shop --yes"),
-        "shop does not accept",
+        "seem to be swapped",
     );
     refused(
         &try_shoal(host, &format!("{copy} --keep upload")),
@@ -117,8 +119,16 @@ fn staging_gets_only_the_prepared_data_of_a_project_on_another_node() {
         "nobody\nstaging\n"
     );
     let files = "ls /uploads; ls /own; cat /uploads/scrubbed";
-    assert_eq!(sh(host, "staging", "web", files), "logo\nmigrated\nscrubbed\nseen\nstaging\n");
-    let seen = sh(host, "staging", "web", "grep -q nobody /own/seen && cat /own/seen");
+    assert_eq!(
+        sh(host, "staging", "web", files),
+        "logo\nmigrated\nscrubbed\nseen\nstaging\n"
+    );
+    let seen = sh(
+        host,
+        "staging",
+        "web",
+        "grep -q nobody /own/seen && cat /own/seen",
+    );
     assert!(!seen.contains("alice"), "{seen}");
     assert_eq!(
         sh(host, "shop", "db", "cat /data/rows /data/password"),
@@ -130,7 +140,9 @@ fn staging_gets_only_the_prepared_data_of_a_project_on_another_node() {
     );
     wait_without_forks(host);
 
-    shoal(host, "project -p staging restore --undo --data-only --yes");
+    let undo = "project -p staging restore --undo --data-only --yes";
+    refused(&other.run(host, undo), "only its own last copy");
+    job.ok(host, undo);
     assert_eq!(sh(host, "staging", "db", "cat /data/rows"), "test\n");
 }
 
@@ -151,9 +163,29 @@ fn a_failed_step_changes_nothing_and_a_broken_target_is_put_back() {
     fill(host);
 
     let copy = "project copy-data shop staging --yes --timeout 5";
+    let directory = host.path("project-staging");
+    let file = format!("{directory}/compose.yaml");
+    fs::write(
+        &file,
+        fs::read_to_string(&file)
+            .unwrap()
+            .replace("false;", "true;"),
+    )
+    .unwrap();
+    let mut beside = host.in_network(binary());
+    beside
+        .current_dir(directory)
+        .args(["--host", &host.socket()]);
+    let undeployed = beside.args(copy.split(' ')).output().unwrap();
+    contains_all(
+        &String::from_utf8_lossy(&undeployed.stderr),
+        &["Deploy staging first"],
+    );
+
     let before = host.wait_running("staging_db", 1);
     let failed = try_shoal(host, copy);
     refused(&failed, "staging was not changed");
+    assert!(!failed.stderr.contains("service logs"), "{failed:?}");
     contains_all(&(failed.stdout + &failed.stderr), &["no such table"]);
     assert_eq!(host.wait_running("staging_db", 1), before);
     wait_without_forks(host);

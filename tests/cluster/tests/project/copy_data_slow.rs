@@ -86,8 +86,9 @@ const WEB: &str = r#"
                 db.cursor().execute("select 1")
                 db.close()
                 self.send_response(200)
-                self.send_header("Content-Length", "0")
+                self.send_header("Content-Length", "7")
                 self.end_headers()
+                self.wfile.write(b"task: 1")
         http.server.ThreadingHTTPServer(("", 8000), Page).serve_forever()
 "#;
 

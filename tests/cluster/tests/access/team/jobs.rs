@@ -451,7 +451,8 @@ fn following(host: &Host, provider: &Provider, file: &str) -> (Visitor, GitServe
     let git = GitServer::start(host.network(), "127.0.0.1");
     git.write("compose.yaml", file);
     git.push("Start");
-    git.follow(host, "shop", "", &["--allow", "image=busybox"]).success("follow");
+    git.follow(host, "shop", "", &["--allow", "image=busybox"])
+        .success("follow");
     (admin, git)
 }
 
@@ -488,11 +489,10 @@ fn an_administrator_deploys_a_commit_that_drops_a_page_or_needs_an_exception() {
         &admin.view(&format!("change?job=decide&name=shop&item={revision}")),
         &["This is intended: shop_web"],
     );
-    // The page then reports the status 404 of the address, but the commit stays.
     let form = format!("{form}&intended=on&accept-0=on");
     contains_all(
         &admin.confirm(&form, &admin.post("action", &form)),
-        &["Drop the page: deployed"],
+        &["(Drop the page): deployed"],
     );
 
     git.write(

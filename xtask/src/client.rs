@@ -51,8 +51,8 @@ const SLEEPS: [&str; 14] = [
     "commands/src/project/forward.rs",
     "commands/src/top/screen.rs",
     "commands/src/top/screen.rs",
+    "project/src/run/fork.rs",
     "project/src/run/hazards.rs",
-    "project/src/run/rehearsal/mod.rs",
     "project/src/run/urls.rs",
 ];
 

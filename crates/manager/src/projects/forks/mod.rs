@@ -23,10 +23,7 @@ mod sources;
 mod tests;
 
 pub use self::{exclusion::is_in_fork, request::Request};
-pub(crate) use self::{
-    exclusion::without_forks, restored::settle as settle_restores, run::Jobs,
-    sources::waits_for_node,
-};
+pub(crate) use self::{exclusion::without_forks, run::Jobs, sources::waits_for_node};
 
 #[cfg(test)]
 pub(crate) use self::plan::plan;

@@ -7,7 +7,7 @@ use shoal_raft_store::{Change, State, Store};
 use shoal_transport::clock;
 use shoal_types::{
     Id, Timestamp,
-    object::{Fork, Kind, OperationPhase, OperationSource, PointSource},
+    object::{Kind, OperationSource, PointSource},
 };
 
 use super::plan::Plan;
@@ -89,24 +89,4 @@ fn result(state: &State, part: &Part) -> Option<Result<(), ControlError>> {
     };
     let message = format!("cannot restore {}: {error}", part.origin.key());
     Some(Err(ControlError::precondition(message)))
-}
-
-/// Returns `None` once the volumes of an ended fork can be deleted, and until then the changes that
-/// cancel their restores. A volume that appeared later would stay forever, and one that is deleted
-/// while another project stages its data would be copied only in part.
-pub(crate) fn settle(state: &State, fork: &Fork) -> Option<Vec<Change>> {
-    let (mut is_busy, mut changes) = (false, Vec::new());
-    for volume in state.volumes() {
-        let Some(operation) = volume.extensions.operation.as_deref() else {
-            continue;
-        };
-        if fork.volumes.contains_key(&volume.name) {
-            is_busy = true;
-            changes.extend(volumes::cancel_restore(state, &volume.name, state.clock()));
-        } else if let OperationSource::Snapshot { volume, .. } = &operation.source {
-            is_busy |=
-                operation.phase == OperationPhase::Staging && fork.volumes.contains_key(volume);
-        }
-    }
-    is_busy.then_some(changes)
 }

@@ -15,8 +15,9 @@ use shoal_types::{
 };
 
 use super::{
-    capture, copies, local,
-    requests::{Loaded, current_objects},
+    capture, copies,
+    loaded::{Loaded, current_objects},
+    local,
     select::Listed,
 };
 use crate::{ControlError, hub::Hub};

@@ -9,6 +9,7 @@ mod capture;
 pub(crate) mod copies;
 mod describe;
 mod donation;
+mod loaded;
 pub(crate) mod local;
 mod past;
 pub(crate) mod project;

@@ -10,8 +10,9 @@ use shoal_types::{
 };
 
 use super::{
+    loaded::Loaded,
     project,
-    requests::{Loaded, Request},
+    requests::Request,
     select::{Listed, Selector},
     stopped,
 };

@@ -1,6 +1,6 @@
 //! The requests that take, list and restore the points of a project.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::time::Duration;
 
 use futures_util::future::join_all;
 use shoal_raft_store::{Change, ProposeError, Rejection, State};
@@ -8,14 +8,14 @@ use shoal_transport::clock;
 use shoal_types::{
     Id, NodeId, ObjectId,
     object::{
-        Deployer, Point, PointCause, PointSource, PointState, SavedProject, Service, kind,
-        project::Action,
+        Deployer, Point, PointCause, PointSource, PointState, Service, kind, project::Action,
     },
     wire::{SnapshotKind, SnapshotRequest, backup::Repository},
 };
 
 use super::{
     capture, describe, donation,
+    loaded::{Loaded, current_objects},
     local::{self, Coverage, lacks},
     project,
     restore::{self, Start},
@@ -64,15 +64,6 @@ pub struct Plan {
     /// The volumes that are replaced.
     pub volumes: Vec<String>,
     loaded: Loaded,
-}
-
-/// Everything that a restore needs of its point.
-pub(super) struct Loaded {
-    pub(super) point: Point,
-    pub(super) project: SavedProject,
-    pub(super) backup: Option<State>,
-    /// See [`Start::copy`].
-    pub(super) copy: Option<BTreeMap<String, String>>,
 }
 
 impl Loaded {
@@ -441,21 +432,6 @@ impl Control {
             backups::points::project_repository(&settings.target, &settings.key, stack);
         Some((self.hub.backups.node()?, repository))
     }
-}
-
-/// Returns the objects for a restore that replaces only the volumes of `point`.
-pub(super) fn current_objects(
-    state: &State,
-    stack: &str,
-    point: &Point,
-) -> Result<SavedProject, ControlError> {
-    let current = project::save(state, stack, point.volumes.keys());
-    if current.services.is_empty() {
-        return Err(ControlError::precondition(format!(
-            "project {stack} has no services to keep: deploy it first, or restore the whole project"
-        )));
-    }
-    Ok(current)
 }
 
 fn unreadable(point: &Listed, error: &str) -> ControlError {

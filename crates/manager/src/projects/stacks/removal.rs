@@ -6,7 +6,8 @@ use shoal_raft_store::{Change, State, VolumeChange};
 use shoal_types::{
     KeptCause, NodeId,
     object::{
-        ForkPhase, Homes, Kind, NamedKind, Project, PurgeReport, StackRemoval, Volume, kind,
+        Fork, ForkPhase, Homes, Kind, NamedKind, OperationPhase, OperationSource, Project,
+        PurgeReport, StackRemoval, Volume, kind,
         project::{Action, ProjectState},
     },
     spec::stack_of,
@@ -18,9 +19,10 @@ use crate::{
     draft::Draft,
     orchestrate::stop_order,
     projects::{
-        activity, forks, holds,
+        activity, holds,
         stack_record::{check_room, epoch, expires, forget, in_progress, is_down, update},
     },
+    volumes::cancel_restore,
 };
 
 /// How long clients can read the result of a removal.
@@ -216,7 +218,7 @@ pub(super) fn advance(
             return Vec::new();
         }
         let fork = state.fork_of(stack);
-        if let Some(changes) = fork.and_then(|fork| forks::settle_restores(state, fork)) {
+        if let Some(changes) = fork.and_then(|fork| settle_restores(state, fork)) {
             return changes;
         }
         for network in state
@@ -246,6 +248,26 @@ pub(super) fn advance(
         });
     }
     step.into_changes(state, stack)
+}
+
+/// Returns `None` once the volumes of an ended fork can be deleted, and until then the changes that
+/// cancel their restores. A volume that appeared later would stay forever, and one that is deleted
+/// while another project stages its data would be copied only in part.
+fn settle_restores(state: &State, fork: &Fork) -> Option<Vec<Change>> {
+    let (mut is_busy, mut changes) = (false, Vec::new());
+    for volume in state.volumes() {
+        let Some(operation) = volume.extensions.operation.as_deref() else {
+            continue;
+        };
+        if fork.volumes.contains_key(&volume.name) {
+            is_busy = true;
+            changes.extend(cancel_restore(state, &volume.name, state.clock()));
+        } else if let OperationSource::Snapshot { volume, .. } = &operation.source {
+            is_busy |=
+                operation.phase == OperationPhase::Staging && fork.volumes.contains_key(volume);
+        }
+    }
+    is_busy.then_some(changes)
 }
 
 /// Returns the command that records a node's answer in the sweep `sweep`.

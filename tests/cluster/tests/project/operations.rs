@@ -162,7 +162,9 @@ fn services_can_be_scaled_side_by_side() {
         run(host, "project scale db=0");
     });
     assert_eq!(containers(host), 3);
-    assert_eq!(run(host, "project history").lines().count(), 2);
+    let history = run(host, "project history");
+    contains_all(&history, &["web to 3", "db to 0"]);
+    assert_eq!(history.lines().count(), 4, "{history}");
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! The requests that take, list and restore the points of a project.
 
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
 use futures_util::future::join_all;
 use shoal_raft_store::{Change, ProposeError, Rejection, State};

@@ -28,6 +28,10 @@ pub(super) const OMITTED: &[(&str, &str)] = &[
     ("node reboot", "reboots the machine, which all nodes share"),
     ("plugin disable", NEEDS_PLUGIN),
     ("plugin enable", NEEDS_PLUGIN),
+    (
+        "project copy-data",
+        "needs a second project that accepts the data",
+    ),
     ("recover", NEEDS_SERVER),
     ("team login", "waits for a person to sign in with a browser"),
     ("team logout", "needs the login of `team login`"),

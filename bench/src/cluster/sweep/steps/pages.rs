@@ -16,7 +16,6 @@ pub(super) fn views() -> Vec<Step> {
         page("project", "name=shop").prints("worker3"),
         page("deployments", "name=shop"),
         page("requests", "name=shop"),
-        page("rollback", "name=shop").prints("shoal deploy"),
         page("project-logs", "name=shop"),
         stream("project-logs", "name=shop").until("last line"),
         page("services", "").prints("worker3"),

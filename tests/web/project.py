@@ -172,7 +172,7 @@ def rollback_with_tokens(browser):
         assert browser.count("#confirm") == 0
         post = f"fetch('action', {{ method: 'POST', body: '{form}&key=' + localStorage['session-key'] }})"
         notice = browser.evaluate(post + ".then((response) => response.text())")
-        assert "access denied" in notice or "requires the deploy role" in notice, notice
+        assert {"reader": "requires the deploy role", "blog": "not found"}[name] in notice, notice
         browser.follow("[action=sign-out] button")
 
     open_plan("ci")

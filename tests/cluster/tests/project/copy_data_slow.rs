@@ -192,7 +192,9 @@ fn the_recipe_for_a_new_password_fails_no_request() {
     );
     wait_for("requests", || load.answered(), |count| *count > 10);
     let recipe = example("variables.md", "## Rotate a database's password");
-    host.operate(&format!("export COMPOSE_PROJECT_NAME=shop\n{recipe}"), &[]);
+    let directory = host.path("project-shop");
+    let variables = [("COMPOSE_PROJECT_NAME", "shop")];
+    host.operate(&format!("cd {directory}\n{recipe}"), &variables);
     let answered = load.answered();
     wait_for(
         "later requests",

@@ -65,7 +65,7 @@ pub mod variables;
 mod volume_usage;
 mod volumes;
 
-pub use alerts::{DeliveryError, alert_headers, alert_receiver, test_alert};
+pub use alerts::{DeliveryError, alert_headers, alert_receiver};
 pub use backups::{
     BackupHealth, BackupStatus, Backups, Verification, backup_preview, backup_status,
     backup_statuses, is_complete_point, is_retained, retained_notes, volumes_without_backups,

@@ -21,6 +21,7 @@ use shoal_types::{
 };
 
 use super::{chat, payload::Message};
+use crate::control::Control;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 const MAX_URL: usize = 2048;
@@ -104,23 +105,26 @@ fn parse(text: &str) -> Result<Url, DeliveryError> {
         .ok_or(DeliveryError::InvalidUrl)
 }
 
-/// Sends a test message, or one heartbeat.
-pub fn test_alert<'a>(
-    state: &'a State,
-    alert: &'a Alert,
-) -> BoxFuture<'a, Result<(), DeliveryError>> {
-    Box::pin(async move {
-        let notice = Notice {
-            kind: "test".to_owned(),
-            object: alert.name.clone(),
-            stack: alert.body.stack.clone(),
-            severity: "info".to_owned(),
-            message: "this is a test message from \"shoal alert test\"".to_owned(),
-            since: clock::now(),
-            ..Notice::default()
-        };
-        deliver(&cluster_id(state), alert, &[notice]).await
-    })
+impl Control {
+    /// Sends a test message, or one heartbeat. The result becomes the alert's status.
+    pub fn test_alert<'a>(&'a self, alert: &'a Alert) -> BoxFuture<'a, Result<(), DeliveryError>> {
+        Box::pin(async move {
+            let notice = Notice {
+                kind: "test".to_owned(),
+                object: alert.name.clone(),
+                stack: alert.body.stack.clone(),
+                severity: "info".to_owned(),
+                message: "this is a test message from \"shoal alert test\"".to_owned(),
+                since: clock::now(),
+                ..Notice::default()
+            };
+            let result = deliver(&cluster_id(&self.store.state()), alert, &[notice]).await;
+
+            let error = result.as_ref().err().map(ToString::to_string);
+            self.hub.alert_tests.lock().insert(alert.id, error);
+            result
+        })
+    }
 }
 
 pub(super) fn cluster_id(state: &State) -> String {

@@ -9,5 +9,5 @@ mod run;
 #[cfg(test)]
 mod simulation;
 
-pub use self::deliver::{DeliveryError, alert_headers, alert_receiver, test_alert};
+pub use self::deliver::{DeliveryError, alert_headers, alert_receiver};
 pub(crate) use self::run::run;

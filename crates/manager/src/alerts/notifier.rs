@@ -131,6 +131,15 @@ impl Notifier {
         }
     }
 
+    /// Records the `error` of a test, which a person has seen, so it counts at once.
+    pub(super) fn tested(&mut self, error: Option<String>, now: Now) {
+        self.first_failure = error
+            .is_some()
+            .then(|| self.first_failure.unwrap_or(now.at));
+        self.state.failure =
+            (self.first_failure.zip(error)).map(|(since, message)| AlertFailure { since, message });
+    }
+
     /// Delays the next attempt as the receiver has requested. Call it after [`Self::failed`].
     pub(super) fn postpone(&mut self, delay: Duration, now: Now) {
         let requested = now.elapsed + delay.min(MAX_RETRY_AFTER);

@@ -147,6 +147,10 @@ impl Sender<'_> {
     }
 
     async fn lead(&self, outbox: &mut Outbox, term: Leadership) {
+        let test = self.port.hub.alert_tests.lock().remove(&self.alert.id);
+        if let Some(error) = test {
+            outbox.notifier.tested(error, self.now());
+        }
         if let Some(announced) = &mut outbox.announced {
             let news = announce::news(
                 &self.port.store.state(),

@@ -56,6 +56,9 @@ pub(crate) struct Hub {
     pub(crate) viewed_volumes: watch::Sender<BTreeMap<String, tokio::time::Instant>>,
     /// `None` unless this manager is the leader.
     pub(crate) problems: watch::Sender<Option<Arc<Problems>>>,
+    /// The error of each alert's last test, or `None` after a success, until the alert's loop stores it.
+    pub(crate) alert_tests:
+        Mutex<BTreeMap<shoal_types::Id<shoal_types::object::kind::Alert>, Option<String>>>,
     /// The progress of the downloads for restores, by volume.
     pub(crate) restores: Mutex<BTreeMap<String, backup::Progress>>,
     /// The version of the state that `problems` describes.
@@ -81,6 +84,7 @@ impl Hub {
             follow: crate::projects::follow::Shared::default(),
             idle: Mutex::default(),
             problems: watch::Sender::default(),
+            alert_tests: Mutex::default(),
             restores: Mutex::default(),
             problems_version: watch::Sender::new(Version(0)),
             problems_due: tokio::sync::Notify::new(),

@@ -116,3 +116,15 @@ fn alert_delivery_survives_a_leader_failure() {
     let alerts = || server.alerts().unwrap_or_default();
     wait_for("the alert", alerts, |alerts| is_down(alerts, 3));
 }
+
+#[test]
+fn a_failed_test_is_the_status_of_an_alert_that_has_nothing_to_send() {
+    let host = Host::local();
+    shoal(&host, "alert add ops --stack shop http://127.0.0.1:9/hook");
+    refused(&try_shoal(&host, "alert test ops"), "failed to reach");
+    wait_for(
+        "the status",
+        || shoal(&host, "alert ls"),
+        |list| list.contains("failing"),
+    );
+}

@@ -4,7 +4,7 @@ use std::{ops::RangeInclusive, time::Duration};
 
 use axum::extract::Path;
 use http::StatusCode;
-use shoal_manager::{alert_headers, alert_receiver, test_alert};
+use shoal_manager::{alert_headers, alert_receiver};
 use shoal_types::{
     Id,
     object::{Alert, AlertFormat, AlertState, kind},
@@ -63,9 +63,10 @@ pub(crate) async fn remove(backend: Backend, Path(id): Path<String>) -> ApiResul
 }
 
 pub(crate) async fn test(backend: Backend, Path(id): Path<String>) -> ApiResult<StatusCode> {
-    let state = backend.manager()?.state().await?;
+    let manager = backend.manager()?;
+    let state = manager.state().await?;
     let alert = find::named::<kind::Alert>(&state, &id)?;
-    test_alert(&state, alert).await.map_err(|error| {
+    manager.test_alert(alert).await.map_err(|error| {
         let message = format!("failed to deliver alert {}: {error}", alert.name);
         ApiError::new(StatusCode::BAD_GATEWAY, message)
     })?;

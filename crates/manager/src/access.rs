@@ -76,23 +76,23 @@ pub enum Denial {
         role: AccessRole,
         required: AccessRole,
     },
-    #[error("access denied: the request requires a token that was created with --allow exec")]
+    #[error("access denied: the request requires access that was granted with --allow exec")]
     NoExec,
     #[error(
-        "access denied: the request covers all stacks, but the token is limited to the stack {stack}"
+        "access denied: the request covers all stacks, but your access is limited to the stack {stack}"
     )]
     AllStacks { stack: String },
-    #[error("access denied: the object does not belong to the token's stack {stack}")]
+    #[error("access denied: the object does not belong to your stack {stack}")]
     OtherStack { stack: String },
     #[error(
         "access denied: the token is for the stacks {pattern}, and this request must select one: set SHOAL_STACK, or send the header X-Shoal-Stack"
     )]
     NoSelection { pattern: String },
     #[error(
-        "access denied: the stack {stack:?} does not match the token's pattern {pattern}, where * stands for lowercase letters, digits and '-'"
+        "access denied: the stack {stack:?} does not match your pattern {pattern}, where * stands for lowercase letters, digits and '-'"
     )]
     NoMatch { stack: String, pattern: String },
-    #[error("access denied: the stack {stack:?} is not one of the token's stacks {list}")]
+    #[error("access denied: the stack {stack:?} is not one of your stacks {list}")]
     NotListed { stack: String, list: String },
     #[error(
         "access denied: a fork of the stack {stack} needs a deploy token with --allow fork={stack}"

@@ -45,7 +45,7 @@ pub(super) fn view(context: &Context) -> Markup {
         .iter()
         .find(|own| own.id == context.location.item)
     else {
-        let text = "The manager that ran this change has restarted or no longer leads, or someone else has started it. Check the state, and repeat the change if it is unfinished.";
+        let text = "A result is shown only to the person who started the change, with the same access, and until the leading manager changes or restarts. Check the state, and repeat the change if it is unfinished.";
         let next = project.map_or_else(Location::default, |project| View::Stack.of(&project.name));
         return html! {
             section.card.empty.warn { (Icon::WARNING) h1 { "The result is not known here" } p { (text) } a.button href=(next) { "Continue" } }

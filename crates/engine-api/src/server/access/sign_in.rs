@@ -79,7 +79,9 @@ impl ProviderGate {
         Err(ApiError::new(
             StatusCode::FORBIDDEN,
             format!(
-                "{address}{groups} is not a member of this cluster's team: ask an administrator to add you"
+                "{address}{groups} is not a member of this cluster's team: ask an administrator to add you. \
+                 To use another account, sign out at {} first",
+                provider.issuer
             ),
         ))
     }

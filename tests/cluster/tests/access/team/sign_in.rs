@@ -59,7 +59,7 @@ fn the_guide_leads_from_a_cluster_to_a_login_and_to_its_end() {
     );
     contains_all(
         &host.operate(&script, &[]),
-        &[DEVELOPER, "is not one of the token's stacks"],
+        &[DEVELOPER, "is not one of your stacks"],
     );
     contains_all(
         &shoal(&host, &format!("audit --filter token={DEVELOPER}")),

@@ -75,7 +75,10 @@ pub(super) fn service_row(scope: &Scope<'_>, summary: &Summary<'_>) -> wire::Ser
         problems: summary.problems,
         image: without_digest(&spec.task.container.image).to_owned(),
         image_digest: digest(&spec.task.container.image),
-        outage: redact::error(scope.selection.caller, summary.outage.unwrap_or_default()),
+        outage: redact::error(
+            scope.selection.caller,
+            summary.outage.as_deref().unwrap_or_default(),
+        ),
         is_project: spec.extensions.compose && stack_of(&spec.labels).is_some(),
         mode: mode.to_owned(),
         running_tasks: status.running_tasks,

@@ -125,7 +125,7 @@ pub(super) fn used_by(usage: &ClusterUsage, task: &Task) -> Option<Amount> {
 
 /// Explains why a service without running tasks is down. Returns `None` if it is only starting,
 /// being replaced, or has completed. Unlike a problem, this has no delay.
-fn outage<'a>(state: &'a State, service: &Service) -> Option<&'a str> {
+fn outage(state: &State, service: &Service) -> Option<String> {
     let tasks = || state.tasks_of(service.id);
     let former = tasks().filter(|task| task.status.state >= TaskState::Running);
     let last = former.max_by_key(|task| task.meta.created_at)?;
@@ -139,13 +139,21 @@ fn outage<'a>(state: &'a State, service: &Service) -> Option<&'a str> {
         return None;
     }
     if last.status.state == TaskState::Running {
-        return Some("its node is down");
+        return Some("its node is down".to_owned());
     }
 
     let unplaced = tasks().filter(|task| task.desired.wants_run() && task.node.is_none());
     let causes = unplaced.chain(last.status.has_failed().then_some(last));
     let mut errors = causes.map(|task| task.status.err.trim_start_matches(TaskStatus::EXITED));
-    errors.find(|error| !error.is_empty())
+    let cause = errors.find(|error| !error.is_empty())?;
+
+    let is_starting =
+        |task: &Task| task.desired.wants_run() && task.status.state == TaskState::Starting;
+    Some(if tasks().any(|task| is_starting(task)) {
+        format!("its new task has started, but is not ready. The previous one failed: {cause}")
+    } else {
+        cause.to_owned()
+    })
 }
 
 /// A service and the totals of its tasks.
@@ -153,7 +161,7 @@ pub(super) struct Summary<'a> {
     pub(super) service: &'a Service,
     pub(super) status: wire::ServiceStatus,
     pub(super) condition: Condition,
-    pub(super) outage: Option<&'a str>,
+    pub(super) outage: Option<String>,
     pub(super) problems: u64,
     pub(super) used: Option<Amount>,
 }

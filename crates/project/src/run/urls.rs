@@ -41,6 +41,12 @@ const ATTEMPTS: usize = 3;
 /// A router may receive a route or certificate some time after the manager reports it.
 const ROUTER_ATTEMPTS: usize = 15;
 
+/// The lines that follow the error of a URL.
+pub const ROLLBACK_ADVICE: &str =
+    "\nIf the new version is at fault, return to the previous one with: shoal deploy --rollback";
+pub const NO_CHECK_ADVICE: &str =
+    "\nIf the URLs are not meant to work from this machine, pass --no-check.";
+
 /// The services and routes of a stack.
 pub struct Addresses {
     services: Vec<Service>,
@@ -137,6 +143,7 @@ async fn report(cx: &Context, stack: &Stack<'_>, addresses: Addresses, options: 
         ..
     } = addresses;
 
+    let has_previous = services.iter().any(|own| own.previous_spec.is_some());
     let mut private = BTreeSet::new();
     for service in services {
         private.extend(private_urls(&service.spec.labels));
@@ -156,11 +163,10 @@ async fn report(cx: &Context, stack: &Stack<'_>, addresses: Addresses, options: 
     if report_routes(cx, &filters, routes, router, &private, options).await? || !options.checks {
         return Ok(());
     }
+    let rollback = if has_previous { ROLLBACK_ADVICE } else { "" };
     Err(options.failure(
         "URL works",
-        "Fix the cause above, and run the same command again.\n\
-         If the new version is at fault, return to the previous one with: shoal deploy --rollback\n\
-         If the URLs are not meant to work from this machine, pass --no-check.",
+        &format!("Fix the cause above, and run the same command again.{rollback}{NO_CHECK_ADVICE}"),
     ))
 }
 

@@ -1,7 +1,9 @@
 //! Replaces the flags in the operations' messages with the controls of the page.
 
+use shoal_project::run::urls;
+
 /// The advice of the command line, and that of the page.
-const ADVICE: [(&str, &str); 7] = [
+const ADVICE: [(&str, &str); 9] = [
     ("pass --service ", "under Services, select Only "),
     (
         "Pass --stage to leave the services to the next shoal deploy",
@@ -17,11 +19,11 @@ const ADVICE: [(&str, &str); 7] = [
         "Fix the error above, and try again.",
     ),
     (
-        "Fix the cause above, and run the same command again.\n\
-         If the new version is at fault, return to the previous one with: shoal deploy --rollback\n\
-         If the URLs are not meant to work from this machine, pass --no-check.",
+        "Fix the cause above, and run the same command again.",
         "Fix the cause above. If that is a missing DNS record, the address works soon after you have added it, without another deployment.",
     ),
+    (urls::ROLLBACK_ADVICE, ""),
+    (urls::NO_CHECK_ADVICE, ""),
     (
         "Fix the cause above, or pass --no-check.",
         "Fix the cause above.",

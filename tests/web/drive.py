@@ -197,9 +197,14 @@ def logs_and_shell(browser):
     browser.press("Escape", shift=True)
     assert browser.evaluate("document.activeElement.id") != "keys"
     browser.click("#screen")
-    browser.type("exit")
+    browser.type("seq 1001 1200; exit")
     browser.press("Enter")
     browser.wait("document.querySelector('#terminal').dataset.state === 'closed'")
+    browser.wait_text("#screen", "1001")
+    assert browser.evaluate("document.querySelector('#screen').scrollTop") > 0
+    check(browser, "ended-shell")
+    browser.follow("#reconnect")
+    browser.wait("document.querySelector('#terminal')?.dataset.state === 'open'")
 
 
 def node_actions(browser):

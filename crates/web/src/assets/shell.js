@@ -51,7 +51,11 @@ function openShell(terminal, screen, keys) {
     new ResizeObserver(resize).observe(screen);
     keys.focus();
   });
-  socket.addEventListener("close", () => (terminal.dataset.state = "closed"));
+  // The last update has the earlier lines too, so the browser can scroll without the server.
+  socket.addEventListener("close", () => {
+    terminal.dataset.state = "closed";
+    screen.scrollTop = screen.scrollHeight;
+  });
   socket.addEventListener("message", (event) => {
     /** @type {{height: number, rows: [number, string][]}} */
     const { height, rows } = JSON.parse(event.data);
@@ -79,7 +83,9 @@ function openShell(terminal, screen, keys) {
   const sendTyped = () => {
     sendText("text", keys.value);
     keys.value = "";
+    keys.classList.remove("composing");
   };
+  keys.addEventListener("compositionstart", () => keys.classList.add("composing"));
   keys.addEventListener("input", (event) => (event instanceof InputEvent && event.isComposing) || sendTyped());
   keys.addEventListener("compositionend", sendTyped);
   keys.addEventListener("paste", (event) => {
@@ -97,6 +103,7 @@ function openShell(terminal, screen, keys) {
   let [scrolled, touchedAt] = [0, 0];
   /** @param {Event} event @param {number} distance In rows, toward the earlier lines. */
   const scroll = (event, distance) => {
+    if (socket.readyState !== WebSocket.OPEN) return;
     event.preventDefault();
     scrolled += distance;
     const rows = Math.trunc(scrolled);

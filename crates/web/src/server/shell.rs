@@ -32,7 +32,7 @@ use super::{
 };
 use crate::{
     query::Fields,
-    terminal::{Input, START_SHELL, Terminal},
+    terminal::{Input, START_SHELL, Terminal, Update},
 };
 
 const MAX_MESSAGE: usize = 256 << 10;
@@ -122,10 +122,14 @@ async fn serve(
 
 /// Sends the changed rows. Returns `None` if the browser has disconnected.
 async fn show(socket: &mut Socket, terminal: &mut Terminal) -> Option<()> {
-    let Some(update) = terminal.update() else {
-        return Some(());
-    };
-    let message = Message::text(serde_json::to_string(&update).ok()?);
+    match terminal.update() {
+        Some(update) => send(socket, &update).await,
+        None => Some(()),
+    }
+}
+
+async fn send(socket: &mut Socket, update: &Update) -> Option<()> {
+    let message = Message::text(serde_json::to_string(update).ok()?);
     socket.send(message).await.ok()
 }
 
@@ -183,7 +187,8 @@ impl<'a> Exec<'a> {
                 let text = tokio::select! {
                     count = output.read(&mut buffer) => {
                         let Ok(count @ 1..) = count else {
-                            return show(socket, &mut terminal).await;
+                            let history = spawn_blocking(|| terminal.into_history());
+                            return send(socket, &history.await.ok()?).await;
                         };
                         let responses;
                         (terminal, responses) = emulate(terminal, buffer[..count].to_vec()).await?;

@@ -111,6 +111,24 @@ impl Terminal {
         };
         (!update.rows.is_empty() || update.height != before.len()).then_some(update)
     }
+
+    /// Returns the lines that have left the screen, followed by the screen.
+    pub(crate) fn into_history(mut self) -> Update {
+        let screen = self.parser.screen_mut();
+        screen.set_scrollback(usize::MAX);
+        let mut lines = Vec::new();
+        for offset in (1..=screen.scrollback()).rev() {
+            screen.set_scrollback(offset);
+            lines.push(rows::render(screen, 0));
+        }
+
+        screen.set_scrollback(0);
+        lines.extend((0..screen.size().0.get()).map(|row| rows::render(screen, row)));
+        Update {
+            height: lines.len(),
+            rows: lines.into_iter().enumerate().collect(),
+        }
+    }
 }
 
 fn limited([rows, columns]: [u16; 2]) -> (NonZeroU16, NonZeroU16) {

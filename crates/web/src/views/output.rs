@@ -9,7 +9,11 @@ use super::{
     page::LogLine,
     widgets::{self, Heading},
 };
-use crate::{action::shell_word, location::View, log_filter};
+use crate::{
+    action::shell_word,
+    location::{Location, View},
+    log_filter,
+};
 
 /// The keys that a phone's keyboard lacks, and their labels.
 const KEYS: [(&str, &str); 5] = [
@@ -131,6 +135,7 @@ pub(super) fn shell(task: &TaskRow) -> Markup {
         }
         div #key-buttons.actions.keys {
             @for (key, label) in KEYS { button.button type="button" data-key=(key) { (label) } }
+            a #reconnect.button href=(Location { task: task.id.clone(), ..View::Shell.of(&task.service) }) { "New shell" }
             p #leave { "Shift+Esc moves the focus out of the terminal." }
         }
     }

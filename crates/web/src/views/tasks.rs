@@ -10,7 +10,10 @@ use super::{
     table::{self, Column},
     widgets,
 };
-use crate::location::{Location, View};
+use crate::{
+    action::shell_word,
+    location::{Location, View},
+};
 
 pub(super) fn card(context: &Context) -> Markup {
     let on_node = context.location.view == View::Node;
@@ -54,9 +57,11 @@ pub(super) fn card(context: &Context) -> Markup {
         .iter()
         .filter(|task| task.condition == Condition::Failing)
         .count();
+    let has_shell = active.iter().any(|task| is_alive(task));
     let content = html! {
         @if active.is_empty() { p.banner.muted { "No active tasks." } }
         (table::table(Some(context), &columns, active.into_iter().map(row).collect()))
+        @if failed > 0 && !has_shell { (substitute(context)) }
         @if !ended.is_empty() {
             details #ended {
                 summary {
@@ -70,14 +75,31 @@ pub(super) fn card(context: &Context) -> Markup {
     widgets::card("Tasks", None, content)
 }
 
+/// A task that never becomes ready is the one that needs a look inside.
+fn is_alive(task: &TaskRow) -> bool {
+    matches!(task.state, TaskState::Starting | TaskState::Running) && !task.container_id.is_empty()
+}
+
+/// Names the command that gives a shell for a service whose tasks exit at once.
+fn substitute(context: &Context) -> Markup {
+    let service = (context.overview.services.first())
+        .filter(|own| context.location.view == View::Service && !own.stack.is_empty());
+    html! {
+        @if let Some(service) = service.filter(|_| context.viewer.can_exec) {
+            @let name = service.name.strip_prefix(&format!("{}_", service.stack)).unwrap_or(&service.name);
+            @let command = format!("shoal project -p {} run --entrypoint sh {}", shell_word(&service.stack), shell_word(name));
+            div #substitute.banner { div { "No task runs long enough for a shell. This starts one with the same image and variables: " (widgets::command(&command)) } }
+        }
+    }
+}
+
 fn shell_link(context: &Context, task: &TaskRow) -> Markup {
     let location = Location {
         task: task.id.clone(),
         ..View::Shell.of(&task.service)
     };
     html! {
-        // A task that never becomes ready is the one that needs a look inside.
-        @if context.viewer.can_exec && matches!(task.state, TaskState::Starting | TaskState::Running) && !task.container_id.is_empty() {
+        @if context.viewer.can_exec && is_alive(task) {
             a.button.quiet href=(location) aria-label={ "Shell in " (task.name) } { (Icon::SHELL) "Shell" }
         }
     }

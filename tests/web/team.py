@@ -148,6 +148,10 @@ def create(page):
     page.fill("plain:DOMAIN", "shop.apps.localhost")
     page.fill("hidden:GREETING", "hunter-one")
     page.check("questions")
+    # A corrected name withdraws the questions, but the answers return with them.
+    page.evaluate("document.querySelector('[name=target]').dispatchEvent(new Event('input', {bubbles: true}))")
+    page.plan()
+    assert page.evaluate("document.querySelector('[name=\"hidden:GREETING\"]').value") == "hunter-one"
     page.plan()
     page.confirm("create")
     page.wait("operation.textContent.includes('shop_web') && !document.querySelector('#continue.primary')")

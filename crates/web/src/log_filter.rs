@@ -1,6 +1,6 @@
 //! The filters of a view of logs.
 
-use jiff::{SignedDuration, Timestamp};
+use jiff::{RoundMode, SignedDuration, Timestamp, TimestampRound, Unit};
 use shoal_api_types::client::LogSearch;
 
 use crate::{
@@ -78,6 +78,10 @@ pub(crate) fn search(
         time.map(|time| time.as_second().max(1).to_string())
             .unwrap_or_default()
     };
+    let until = until.and_then(|time| {
+        let up = TimestampRound::new().smallest(Unit::Second);
+        time.round(up.mode(RoundMode::Ceil)).ok()
+    });
     let mut search = LogSearch {
         grep: filter.grep.clone(),
         ignore_case: true,
@@ -139,6 +143,10 @@ mod tests {
             ("last=15m", Some("6300-")),
             (
                 "last=1h&since=1970-01-01T00:01:00Z&until=1970-01-01T00:02:00Z",
+                Some("60-120"),
+            ),
+            (
+                "since=1970-01-01T00:01:00Z&until=1970-01-01T00:01:59.999Z",
                 Some("60-120"),
             ),
             ("last=1h&until=1970-01-01T00:02:00Z", None),

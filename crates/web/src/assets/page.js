@@ -93,11 +93,27 @@ function morph(current, wanted) {
   morphChildren(current, wanted);
 }
 
+/** @param {HTMLElement} log */
+const isAtEnd = (log) => log.scrollHeight - log.scrollTop - log.clientHeight < 24;
+
+/** The text of the line that was being read when a new stream replaced the log. */
+let readLine = "";
+
+function clearLog() {
+  const log = byId("log");
+  if (log && !isAtEnd(log)) {
+    const { top } = log.getBoundingClientRect();
+    readLine = [...log.children].find((line) => line.getBoundingClientRect().top >= top)?.textContent ?? "";
+  }
+  for (const id of ["log", "log-error"]) byId(id)?.replaceChildren();
+  log?.setAttribute("aria-busy", "true");
+}
+
 /** @param {string} html */
 function appendLog(html) {
   const log = byId("log");
   if (!log) return;
-  const follows = log.scrollHeight - log.scrollTop - log.clientHeight < 24;
+  const follows = isAtEnd(log);
   const lines = parse(html);
   for (const time of lines.querySelectorAll("time")) {
     if (time.dateTime) time.textContent = localTime(time.dateTime).slice(5);
@@ -106,6 +122,11 @@ function appendLog(html) {
   log.ariaBusy = "false";
   for (let extra = log.childElementCount - MAX_LOG_LINES; extra > 0; extra--) log.firstElementChild?.remove();
   if (follows) log.scrollTop = log.scrollHeight;
+
+  const line = readLine && [...log.children].find((own) => own.textContent === readLine);
+  if (!line) return;
+  readLine = "";
+  log.scrollTop += line.getBoundingClientRect().top - log.getBoundingClientRect().top;
 }
 
 /** @type {EventSource | undefined} */
@@ -156,10 +177,7 @@ function connect() {
   on("log-error", (/** @type {string} */ text) => {
     if (!byId("log-error")?.textContent?.includes(text)) byId("log-error")?.append(`${text}\n`);
   });
-  on("clear-log", () => {
-    for (const id of ["log", "log-error"]) byId(id)?.replaceChildren();
-    byId("log")?.setAttribute("aria-busy", "true");
-  });
+  on("clear-log", clearLog);
   on("ping", () => {});
   on("static", disconnect);
   on("signed-out", () => location.reload());
@@ -209,6 +227,22 @@ async function submitAction(form) {
 }
 
 /**
+ * The typed answers whose questions have been withdrawn. They fill in the same questions if those are asked again.
+ * @type {Map<string, string>}
+ */
+const earlierAnswers = new Map();
+
+/** @param {Element | null} input @returns {input is HTMLInputElement | HTMLTextAreaElement} */
+const isTyped = (input) => input instanceof HTMLTextAreaElement || (input instanceof HTMLInputElement && input.type !== "checkbox");
+
+function withdrawQuestions() {
+  for (const input of document.querySelectorAll("#questions [name]")) {
+    if (isTyped(input)) earlierAnswers.set(input.name, input.value);
+  }
+  byId("questions")?.replaceChildren();
+}
+
+/**
  * Sends the form of a job. The reply is a plan to confirm, further questions, an error, or a link to the started operation.
  * @param {HTMLFormElement} form
  */
@@ -243,6 +277,7 @@ async function submitJob(form) {
     const input = question.querySelector("[name]");
     question.remove();
     if (!input || form.elements.namedItem(input.getAttribute("name") ?? "")) continue;
+    if (isTyped(input)) input.value = earlierAnswers.get(input.name) ?? input.value;
     questions.append(question);
     first ??= input;
   }
@@ -266,8 +301,13 @@ function applyFilter(form) {
   const url = new URL(location.href);
   url.search = new URLSearchParams([...fieldsOf(form)].filter(([, value]) => value)).toString();
   for (const { type, name, value } of form.querySelectorAll("input")) {
-    if (type === "datetime-local" && value) url.searchParams.set(name, new Date(value).toJSON() ?? value);
+    if (type !== "datetime-local" || !value) continue;
+    // The range includes its last minute.
+    const time = new Date(value).getTime() + (name === "until" ? 59_999 : 0);
+    url.searchParams.set(name, new Date(time).toJSON() ?? value);
   }
+  byId("log")?.replaceChildren();
+  readLine = "";
   history.replaceState(null, "", url);
   connect();
 }
@@ -289,7 +329,7 @@ document.addEventListener("input", (event) => {
   mirrorInputs();
   // A plan is valid only for the values that it was made with, and answers only for their project.
   if (closest(event, "#job") && !closest(event, "#reply") && byId("confirm")) byId("reply")?.replaceChildren();
-  if (closest(event, "#job [name=target], #job [name=source]")) byId("questions")?.replaceChildren();
+  if (closest(event, "#job [name=target], #job [name=source]")) withdrawQuestions();
   const form = closest(event, "form[data-filter]");
   if (!(form instanceof HTMLFormElement)) return;
   clearTimeout(filterTimer);

@@ -63,6 +63,11 @@ pub(super) async fn newest_commit(cx: &Context, run: &Run) -> Result {
         ));
     }
 
+    if is_rejected(&plan) && before.phase == FollowPhase::Current {
+        // Until its next poll, the project would claim to be up to date. The plan's error matters more than this one.
+        drop(cx.sync_project(name, &SyncRequest::default()).await);
+    }
+
     let resume = before.phase == FollowPhase::Paused;
     if resume {
         cx.note(format!(
@@ -243,6 +248,10 @@ pub(super) async fn decide(cx: &Context, run: &Run) -> Result {
     conclude(cx, run, &now, last).await
 }
 
+fn is_rejected(plan: &UpdateResult) -> bool {
+    !plan.is_success() && plan.outcome != UpdateOutcome::Hazard
+}
+
 /// Fails if the leader could not plan the commit.
 pub(super) async fn review_of_plan(
     cx: &Context,
@@ -250,8 +259,14 @@ pub(super) async fn review_of_plan(
     plan: &UpdateResult,
     command: String,
 ) -> Result<Review> {
-    if !plan.is_success() && plan.outcome != UpdateOutcome::Hazard {
-        return Err(Error::message(format!("{}{}", output(plan), plan.error)));
+    if is_rejected(plan) {
+        let commit = (plan.commit.as_ref()).map(|_| format!("Revision {}\n", plan.title()));
+        return Err(Error::message(format!(
+            "{}{}{}",
+            commit.unwrap_or_default(),
+            output(plan),
+            plan.error
+        )));
     }
 
     // The output has the times of builds, so the plan is identified by its inputs.

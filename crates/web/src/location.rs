@@ -26,6 +26,8 @@ pub(crate) struct Location {
     pub(crate) name: String,
     /// The ID of the task in which a shell runs.
     pub(crate) task: String,
+    /// The only service that the form of a variable is for.
+    pub(crate) scope: String,
     /// `q`: the text to search for.
     pub(crate) search: String,
     pub(crate) sort: String,
@@ -122,6 +124,7 @@ impl Location {
             view: *View::ALL.iter().find(|view| view.path() == path)?,
             name: fields.get("name").to_owned(),
             task: fields.get("task").to_owned(),
+            scope: fields.get("scope").to_owned(),
             search: fields.get("q").to_owned(),
             sort: fields.get("sort").to_owned(),
             page: fields.get("page").parse().unwrap_or(0),
@@ -239,6 +242,7 @@ impl fmt::Display for Location {
             ("job", self.job.map_or("", |job| job.about().name)),
             ("name", self.name.as_str()),
             ("item", &self.item),
+            ("scope", &self.scope),
             ("task", &self.task),
             ("q", &self.search),
             ("sort", &self.sort),

@@ -57,6 +57,9 @@ pub(super) async fn load(api: &Client, frame: &Frame) -> Details {
         let layout = Layout::of(&stack, &specs);
         let pending = specs.iter().flat_map(|spec| layout.pending(spec, &stored));
         details.pending_variables = pending.map(str::to_owned).collect();
+        details.scopes = (stored.iter())
+            .map(|own| (own.spec.name.clone(), own.spec.service.clone()))
+            .collect();
         details.variables = stored
             .into_iter()
             .map(|variable| (variable.spec.name, true))
@@ -136,7 +139,7 @@ async fn deployments(
 ) -> Option<Result<DeploymentHistory, String>> {
     if !matches!(
         location.view,
-        View::Stack | View::Deployments | View::Requests
+        View::Stack | View::Deployments | View::Requests | View::Points
     ) {
         return None;
     }

@@ -84,7 +84,7 @@ fn inputs(context: &Context, job: Job) -> Markup {
                     option value="" { "The whole project" }
                     @for service in &context.overview.services {
                         @let name = service.name.strip_prefix(&format!("{target}_")).unwrap_or(&service.name);
-                        option value=(name) { "Only " (name) }
+                        option value=(name) selected[name == context.location.scope] { "Only " (name) }
                     }
                 }
             }

@@ -66,6 +66,8 @@ pub(crate) struct Details {
     pub(crate) restore: Option<wire::ProjectRestoreStatus>,
     /// The names of the variables, each with whether the cluster stores its value.
     pub(crate) variables: BTreeMap<String, bool>,
+    /// The name of each stored variable, with the only service that it applies to, if any.
+    pub(crate) scopes: Vec<(String, String)>,
     /// The stored variables that some service has not received yet.
     pub(crate) pending_variables: Vec<String>,
 

@@ -54,6 +54,18 @@ fn exact_time(point: &RestorePoint) -> String {
     point.shown_time().strftime("%F %T UTC").to_string()
 }
 
+/// Backups outlive their project, so a new project of the same name lists them too.
+fn origin(context: &Context, point: &RestorePoint) -> Markup {
+    let mut histories = context.data.details.deployments.iter().flatten();
+    let first = histories.find_map(|history| history.entries.last());
+    let is_earlier = first.is_some_and(|first| {
+        matches!(first.id.split('.').next(), Some("0" | "1"))
+            && point.time.to_jiff() < first.started_at.to_jiff()
+    });
+    let text = "From before the first deployment: this may be the data of a removed project of the same name.";
+    widgets::detail(Condition::Warning, if is_earlier { text } else { "" })
+}
+
 fn status(context: &Context, last: &ProjectRestoreStatus) -> Markup {
     let (has_failed, has_ended) = (!last.error.is_empty(), last.phase.is_empty());
     html! {
@@ -82,7 +94,7 @@ fn list(context: &Context, listed: &RestorePointList) -> Markup {
         let cells = vec![
             html! { (exact_time(point)) span.detail { (context.time(point.time)) } },
             html! { code { (point.id) } },
-            html! { (point.cause) },
+            html! { (point.cause) (origin(context, point)) },
             widgets::state(condition, label),
             html! {
                 a.button.quiet href=(plan_of(context, &point.id)) aria-label={ "Restore point " (point.id) } {
@@ -127,6 +139,7 @@ fn confirmation(context: &Context, stack: &str, restore: &RestorePlan) -> Markup
             @for (index, (id, text)) in restore.hazards.iter().enumerate() {
                 (widgets::hazard(&format!("accept-{index}"), Some(id.as_str()), text))
             }
+            (origin(context, point))
             h3 { "What will change" }
             (deployments::changes(&plan.changes))
             p.muted { "The replaced state is kept for 30 days. The restore continues if you close this tab." }

@@ -57,7 +57,7 @@ pub(super) fn table(context: &Context, stacks: &[StackRow], is_paged: bool) -> M
             },
             html! {
                 (context.time(stack.backup_at))
-                @if stack.backup_at.0.is_none() && context.overview.backups.is_some() { span.muted { "never" } }
+                @if stack.backup_at.0.is_none() && stack.services > 0 && context.overview.backups.is_some() { span.muted { "never" } }
             },
             widgets::replicas(stack.condition, stack.running_tasks, stack.desired_tasks),
             cpu,
@@ -198,28 +198,40 @@ fn variables(context: &Context, stack: &StackRow) -> Markup {
         return service::variables(context);
     }
 
-    let variables = &context.data.details.variables;
-    let link = |job, label| forms::link(context, job, &stack.name, label, "link");
+    let details = &context.data.details;
     html! {
         section #variables.card aria-label="Variables" {
             header {
                 h2 { "Variables" }
-                div.links {
-                    (link(Job::SetVariable, "Set a variable"))
-                    @if variables.values().any(|is_stored| *is_stored) { (link(Job::UnsetVariable, "Remove one")) }
-                }
+                div.links { (forms::link(context, Job::SetVariable, &stack.name, "Set a variable", "link")) }
             }
             div.chips {
-                @if variables.is_empty() { p.muted { "The services have no variables." } }
-                @for (name, is_stored) in variables {
-                    span {
-                        a href=(Location { item: name.clone(), ..Job::SetVariable.of(&stack.name) }) { code { (name) } }
-                        @if context.data.details.pending_variables.contains(name) {
-                            span.tag { "pending until the next deployment" }
-                        } @else if *is_stored { span.tag { "stored" } }
-                    }
+                @if details.variables.is_empty() { p.muted { "The services have no variables." } }
+                @for (name, is_stored) in &details.variables {
+                    @let mut scopes = details.scopes.iter().filter(|own| own.0 == *name).map(|own| own.1.as_str());
+                    (variable(context, name, scopes.next().unwrap_or_default(), *is_stored))
+                    @for scope in scopes { (variable(context, name, scope, true)) }
                 }
             }
+        }
+    }
+}
+
+fn variable(context: &Context, name: &str, scope: &str, is_stored: bool) -> Markup {
+    let form = |job: Job| Location {
+        item: name.to_owned(),
+        scope: scope.to_owned(),
+        ..job.of(&context.location.name)
+    };
+    let pending = &context.data.details.pending_variables;
+    html! {
+        span {
+            a href=(form(Job::SetVariable)) { code { (name) } }
+            @if !scope.is_empty() { span.tag { "only " (scope) } }
+            @if pending.iter().any(|own| own == name) {
+                span.tag { "pending until the next deployment" }
+            } @else if is_stored { span.tag { "stored" } }
+            @if is_stored { " " a.link href=(form(Job::UnsetVariable)) { "Remove" span.hidden { " " (name) " " (scope) } } }
         }
     }
 }

@@ -235,7 +235,7 @@ pub(super) fn wait_for_cleanup(host: &Host) {
 }
 
 #[track_caller]
-pub(super) fn sh(directory: &Path, script: &str) -> String {
+pub(crate) fn sh(directory: &Path, script: &str) -> String {
     let output = Command::new("sh")
         .arg("-ec")
         .arg(script)

@@ -19,7 +19,7 @@ use super::restic::{
 };
 
 /// sshd needs a user and a directory that the machine may lack.
-const SSHD: &str = r#"
+pub(crate) const SSHD: &str = r#"
 mount -t tmpfs tmpfs /run; mkdir /run/sshd
 printf 'root:*:0:0::/:/bin/sh\nsshd:*:990:65534::/:/bin/false\n' >/run/passwd
 mount --bind /run/passwd /etc/passwd
@@ -30,10 +30,10 @@ exec "$CACHE/server/usr/sbin/sshd" -D -e -f /dev/null -h "$PWD/host-key" -o PidF
 const REST_PASSWORD: &str = "p@ss/w:rd #1";
 
 /// A program that listens on port 2222 in the host's network.
-struct Server(Child);
+pub(crate) struct Server(Child);
 
 impl Server {
-    fn start(host: &Host, script: &str) -> Self {
+    pub(crate) fn start(host: &Host, script: &str) -> Self {
         let mut command = host.in_network("unshare");
         command
             .args(["--mount", "sh", "-ec", script])

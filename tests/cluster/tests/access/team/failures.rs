@@ -33,6 +33,10 @@ fn a_session_at_a_trusted_address_survives_the_loss_of_the_leader() {
         Visitor::at(cluster.client(), NAME, cluster.addr(3)).signed_in(&provider, "a@example.com");
     contains_all(&visitor.view("nodes"), &["node4"]);
 
+    visitor.perform("action=add-member&target=c@example.com&role=read");
+    let mut removed =
+        Visitor::at(cluster.client(), NAME, cluster.addr(3)).signed_in(&provider, "c@example.com");
+
     let leader = cluster.leader(0);
     cluster.isolate(&[leader]);
     cluster.wait_new_leader((leader + 1) % 3, leader);
@@ -42,6 +46,18 @@ fn a_session_at_a_trusted_address_survives_the_loss_of_the_leader() {
             "the page",
             || visitor.view("nodes"),
             |page| page.contains("node4"),
+        );
+    }
+
+    visitor.perform("action=remove-member&target=c@example.com");
+    // The former leader still has the session, and must not serve it when it returns.
+    cluster.heal();
+    for router in 0..4 {
+        removed.via = cluster.addr(router).to_string();
+        wait_for(
+            "the end of the session",
+            || removed.view("nodes"),
+            |page| page.contains("signed-out"),
         );
     }
 

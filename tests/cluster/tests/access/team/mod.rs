@@ -4,4 +4,5 @@ mod browser_slow;
 mod failures;
 mod fixture;
 mod jobs;
+mod servers_slow;
 mod sign_in;

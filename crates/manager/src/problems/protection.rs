@@ -263,7 +263,10 @@ fn check_failed_over(findings: &mut Findings<'_>, volume: &Volume, replication: 
             quoted(snapshot)
         ),
         (None, Some(last)) if state.node(&last.from).is_none() => {
-            if !findings.is_before(last.at.after(FAILOVER_PERIOD)) {
+            // The plan of a retirement has named the loss, and the user has accepted it.
+            let is_accepted = crate::retirement::record::find(state, last.from)
+                .is_some_and(|own| own.is_released);
+            if is_accepted || !findings.is_before(last.at.after(FAILOVER_PERIOD)) {
                 return;
             }
             "Later writes are lost".to_owned()

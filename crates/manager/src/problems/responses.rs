@@ -112,6 +112,16 @@ fn advice(findings: &Findings<'_>, service: &Service) -> (String, String) {
     let stack = stack_of(&service.spec.labels).unwrap_or_default();
     let is_recent = |time| findings.now.since(time) < RECENT;
 
+    // Errors are expected while a service of the project waits, for example for a dead node's volume.
+    let mut tasks = state
+        .services_in_stack(stack)
+        .flat_map(|own| state.tasks_of(own.id));
+    if tasks.any(|task| {
+        task.desired.wants_run() && task.status.state == shoal_types::TaskState::Pending
+    }) {
+        return (String::new(), logs(name));
+    }
+
     let (change, command) = match records(state, stack).split_last() {
         Some((newest, older @ [.., previous]))
             if is_recent(newest.body.deployed_at)

@@ -142,7 +142,8 @@ fn check_waiting(findings: &mut Findings<'_>, volume: &Volume) {
             node_name(state, node)
         ),
         (Some(home), None) => format!(
-            "{subject} on {}, which is down. Bring that node back. {restore}",
+            "{subject} on {0}, which is down. Bring that node back. {restore}. For all of its volumes and a new server: \
+             shoal node replace {0} USER@HOST",
             node_name(state, home)
         ),
         (None, None) => format!("{subject} on a node that was removed. {restore}"),
@@ -338,8 +339,9 @@ fn check_left_behind(
     };
 
     // Unless the policy is `any`, only a user's command replaces an earlier claim.
+    let is_restored = state.volume(name).is_some_and(|own| own.is_restored());
     let is_selected = is_ordered
-        && claim.is_some_and(|claim| claim.was_found)
+        && (is_restored || claim.is_some_and(|claim| claim.was_found))
         && state.volume_policy(&service.spec) != VolumePolicy::Any;
     let (user, home, word) = (&service.spec.name, node_name(state, home), quoted(name));
     let (kind, advice) = if is_selected {

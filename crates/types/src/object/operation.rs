@@ -71,6 +71,14 @@ pub struct OperationOutcome {
 }
 
 impl Volume {
+    /// Returns whether a restore has given the volume its data, in place of that on a lost home.
+    pub fn is_restored(&self) -> bool {
+        let outcome = self.extensions.outcome.as_deref();
+        outcome.is_some_and(|last| {
+            !last.is_conversion && last.error.is_none() && last.epoch == self.body.first_epoch
+        })
+    }
+
     /// Returns whether an operation needs the volume to be unused.
     pub fn is_being_replaced(&self) -> bool {
         let operation = self.extensions.operation.as_ref();

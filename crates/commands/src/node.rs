@@ -5,7 +5,7 @@ mod balance;
 mod health;
 mod reboot;
 mod remove;
-mod retire;
+pub(crate) mod retire;
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use clap::{Args, Subcommand};
@@ -49,6 +49,8 @@ pub(crate) enum NodeCommand {
     Ps(PsArgs),
     /// Reboot servers over SSH, one at a time
     Reboot(reboot::RebootArgs),
+    /// Add a server, give it a live or dead node's role and data, and remove that node
+    Replace(retire::replace::ReplaceArgs),
     /// Move a node's tasks, data and role to other nodes, and remove it
     Retire(retire::RetireArgs),
     /// Remove one or more nodes from the cluster
@@ -118,6 +120,7 @@ pub(crate) async fn run(session: &Session, command: NodeCommand) -> Result {
         NodeCommand::Ls(args) => ls(session, &args).await,
         NodeCommand::Ps(args) => ps(session, &args).await,
         NodeCommand::Reboot(args) => Box::pin(reboot::run(session, &args)).await,
+        NodeCommand::Replace(args) => Box::pin(retire::replace::run(session, &args)).await,
         NodeCommand::Retire(args) => Box::pin(retire::run(session, &args)).await,
         NodeCommand::Rm(args) => remove::run(session, &args.nodes, args.force).await,
         NodeCommand::Update(args) => {

@@ -3,10 +3,10 @@
 pub(crate) mod archive;
 pub(crate) mod arrival;
 pub(crate) mod cluster;
-mod failover;
+pub(crate) mod failover;
 mod merge;
 mod remove;
-mod restore;
+pub(crate) mod restore;
 mod snapshot;
 pub(crate) use clap::{Args, Subcommand};
 use shoal_api_types::wire::{Volume, VolumeCreate};

@@ -77,6 +77,12 @@ object! {
         finish: bool = "Finish" omitempty;
         /// The first response's `Since`. A move that has failed since then is a loss.
         since: i64 = "Since" omitempty;
+        /// The node that takes over its labels, constraints, role and volumes.
+        successor: String = "Successor" omitempty;
+        /// In a dry run, the name of a successor that has yet to join.
+        planned_successor: String = "PlannedSuccessor" omitempty;
+        /// Performs only the steps that put the successor in place. `Losses` do not prevent them.
+        prepare: bool = "Prepare" omitempty;
     }
 
     /// What remains of a node's retirement. Docker lacks this object.
@@ -96,6 +102,13 @@ object! {
         is_forced: bool = "Forced" omitempty;
         /// The node was down, so only its last report was checked.
         was_down: bool = "WasDown" omitempty;
+        /// The plan uses the request's successor. The previous release ignores it.
+        has_successor: bool = "HasSuccessor" omitempty;
+        /// The number of steps at the start that put the successor in place.
+        preparations: u32 = "Preparations" omitempty;
+        /// With a successor, the volumes of a node that is down. They block the steps until they are
+        /// failed over or restored.
+        stranded: Vec<String> = "Stranded" omitempty;
     }
 
     /// The moves that would balance the nodes. Docker lacks this object.

@@ -79,7 +79,7 @@ fn describe(plan: &VolumeFailover) -> String {
 }
 
 /// Fails unless the node with the ID `home` turns its replica into the volume.
-pub(super) async fn wait_for_promotion(session: &Session, name: &str, home: &str) -> Result {
+pub(crate) async fn wait_for_promotion(session: &Session, name: &str, home: &str) -> Result {
     Wait::unlimited(&Terminal)
         .until(async |_| {
             let volume = session.api.swarm_volume(name).await?;

@@ -167,7 +167,7 @@ fn describe(plan: &RestorePlan, is_dry_run: bool) -> Result {
     Ok(())
 }
 
-async fn wait(api: &Client, plan: &RestorePlan, quiet: bool) -> Result {
+pub(crate) async fn wait(api: &Client, plan: &RestorePlan, quiet: bool) -> Result {
     let (name, mut board) = (plan.volume.as_str(), Board::new(quiet));
     Wait::unlimited(&Terminal).until(async |_| {
         let status = api.restore_status(name).await?;

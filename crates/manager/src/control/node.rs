@@ -73,7 +73,7 @@ impl Control {
             self.keep_databases(state, unmounted::ended_on(state, node.id))
                 .await?;
         }
-        if let (Action::Release, Some(manager)) = (action, &node.manager) {
+        if let (Action::Demote | Action::Release, Some(manager)) = (action, &node.manager) {
             self.check_demotion(manager.raft).await?;
         }
 

@@ -24,8 +24,13 @@ mod volumes;
 mod warnings;
 
 pub(crate) use self::{
-    archive::back_up, content::fingerprint, content::finished_tasks, gate::outside_import,
-    hold::held_task, import::finished_task, nodes::drop_overridden,
+    archive::back_up,
+    content::fingerprint,
+    content::finished_tasks,
+    gate::outside_import,
+    hold::held_task,
+    import::finished_task,
+    nodes::{drop_overridden, labels as successor_labels},
 };
 pub use self::{
     run::{RecoveryPlan, RecoveryRequest},

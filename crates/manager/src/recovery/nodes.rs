@@ -115,7 +115,7 @@ pub(super) fn map(lost: &State, state: &State, chosen: &Mapping) -> Mapping {
 }
 
 /// Returns the labels of `node` as the successor of `replaced`.
-pub(super) fn labels(state: &State, node: &Node, replaced: &[&Node]) -> Labels {
+pub(crate) fn labels(state: &State, node: &Node, replaced: &[&Node]) -> Labels {
     let mut new = node.clone();
     for (key, value) in replaced.iter().flat_map(|old| old.spec.labels.clone()) {
         new.spec.labels.entry(key).or_insert(value);

@@ -14,9 +14,9 @@ use super::plan::{Action, Planner};
 use crate::{
     images, private_images,
     volumes::{
-        self, VolumeError,
+        self, VolumeError, directories,
         groups::ServiceGroup,
-        mounts,
+        mounts, needs,
         nodes::{copy_on, has_btrfs, has_image, is_lost, node_name},
         sets, split,
     },
@@ -48,6 +48,11 @@ impl Planner<'_> {
                 && copy_on(node, name).is_none_or(|copy| !copy.has_options)
         });
 
+        // A backup can bring a saved host directory to another node.
+        let saved =
+            directories::saved_on(state, node.id).filter(|_| self.abandons() && !are_anonymous);
+        names.extend(saved.map(|(own, _)| &own.name));
+
         while let Some(name) = names.pop_first() {
             let volume = state.volume(name);
             if let Some(moving) = volume.and_then(|own| own.body.moving) {
@@ -58,14 +63,13 @@ impl Planner<'_> {
                         node_name(state, moving.to)
                     ),
                 );
-            } else if !self.is_down()
-                && volume.is_some_and(|own| {
-                    matches!(
+            } else if volume.is_some_and(|own| {
+                (!self.is_down() || own.destination().is_some_and(|id| !is_lost(state, id)))
+                    && matches!(
                         own.activity(),
                         Activity::Staging | Activity::Replacing | Activity::Promoting
                     )
-                })
-            {
+            }) {
                 self.step(Action::Await, format!("wait until volume {name} is ready"));
             } else if self.must_move(name) {
                 let companions = self.move_volume(name);
@@ -86,7 +90,9 @@ impl Planner<'_> {
             if home == Some(id) {
                 return copy.is_some() || !volumes::volume_services(state, volume).is_empty();
             }
+            // The user has accepted the loss of this copy with the restore that replaced it.
             let is_redundant = replica_on(volume, id).is_some()
+                || (self.abandons() && volume.is_restored())
                 || copy.is_some_and(|copy| volume.body.supersedes(copy.epoch));
             !is_redundant || home.is_none_or(|home| is_lost(state, home))
         } else if state.volume_copies(name).count() == 1 && !split::is_node_local(state, name, id) {
@@ -108,9 +114,18 @@ impl Planner<'_> {
     /// Plans the move of a volume, and returns those that go with it.
     fn move_volume(&mut self, name: &str) -> Vec<String> {
         let (state, volume) = (self.state, self.state.volume(name));
+        if self.abandons() {
+            let is_cache = volume.is_some_and(|own| own.extensions.is_expendable)
+                || (generation(name).is_some()
+                    && !needs::stranded(state, self.node).contains(&name));
+            self.plan
+                .stranded
+                .extend((!is_cache).then(|| name.to_owned()));
+            return Vec::new();
+        }
         if self.is_down() {
             self.lose(format!(
-                "volume {name} cannot move while the node is down. Start the server, or use \
+                "volume {name} cannot move while the node is down. Start the server, use \"shoal node replace\", or use \
                  \"shoal volume failover {name}\" or \"shoal volume restore {name} --from latest\""
             ));
             return Vec::new();

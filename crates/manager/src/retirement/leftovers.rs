@@ -1,6 +1,6 @@
 //! Finds what a retiring node has that the cluster cannot move.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, path::Path};
 
 use shoal_raft_store::State;
 use shoal_types::{
@@ -12,7 +12,7 @@ use shoal_types::{
 use super::{plan::Planner, tasks::is_replicated};
 use crate::{
     schedule::Request,
-    volumes::{mounts::next_task, nodes::copy_on, sets::host_paths},
+    volumes::{directories, mounts::next_task, nodes::copy_on, sets::host_paths},
 };
 
 /// The facts that only the node itself knows.
@@ -85,13 +85,23 @@ impl Planner<'_> {
 
     fn find_host_paths(&mut self) {
         let (state, node) = (self.state, self.node);
+        // The plan lists these as volumes to restore.
+        let abandons = self.abandons();
+        let is_saved = |path: &Path| {
+            abandons
+                && directories::all(state).any(|(volume, own)| {
+                    path.starts_with(own)
+                        && (volume.is_restored()
+                            || (volume.body.home == Some(node.id) && !volume.body.users.is_empty()))
+                })
+        };
         let mut paths = BTreeSet::new();
         for (stack, path) in &node.description.extensions.host_paths {
             let homes = state.get_by_name::<kind::Homes>(stack);
             let nodes = homes.and_then(|own| own.body.paths.get(path));
             if nodes.is_none_or(|nodes| nodes.contains(&node.id)) {
                 paths.insert(path.as_path());
-            } else if host_path::is_data(path) {
+            } else if host_path::is_data(path) && !is_saved(path) {
                 self.lose(format!("{} has earlier files of {stack} there. Copy what you need, and rename or unmount the directory", host_paths::describe(path)));
             }
         }
@@ -112,7 +122,7 @@ impl Planner<'_> {
             }
         }
 
-        for path in paths {
+        for path in paths.into_iter().filter(|path| !is_saved(path)) {
             self.lose(format!(
                 "{} cannot move. Copy its files to another node, and give its services the constraint node.hostname==NODE",
                 host_paths::describe(path)

@@ -10,7 +10,11 @@ use shoal_types::{
     spec::{Availability, NodeSpec, Role},
 };
 
-use super::{leftovers::Inventory, record};
+use super::{
+    leftovers::Inventory,
+    record,
+    successor::{self, Successor},
+};
 use crate::{
     ControlError,
     draft::Draft,
@@ -26,7 +30,11 @@ const RECONNECTION: Duration = Duration::from_mins(1);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Action {
+    /// Gives a successor the node's labels, so that it meets the same constraints.
+    Inherit(NodeId),
     Promote(NodeId),
+    /// Ends the vote of a dead manager, which must not wait until its data has been saved.
+    Demote,
     Move {
         volume: String,
         to: NodeId,
@@ -50,12 +58,17 @@ pub struct Plan {
     /// What cannot move, each with its remedy.
     pub losses: BTreeSet<String>,
     pub notes: BTreeSet<String>,
+    /// The volumes whose current data is on a dead node that has a successor.
+    pub stranded: BTreeSet<String>,
+    /// The number of steps at the start that put a successor in place. They lose nothing.
+    pub preparations: usize,
 }
 
 /// A plan while it is made.
 pub(super) struct Planner<'a> {
     pub(super) state: &'a State,
     pub(super) node: &'a Node,
+    pub(super) successor: Option<NodeId>,
     pub(super) inventory: Option<&'a Inventory>,
     /// A move that has failed since then is not tried again.
     pub(super) since: Timestamp,
@@ -70,6 +83,7 @@ pub(super) struct Planner<'a> {
 pub fn plan(
     state: &State,
     node: &Node,
+    successor: Option<Successor<'_>>,
     inventory: Option<&Inventory>,
     since: Timestamp,
     now: Timestamp,
@@ -85,14 +99,25 @@ pub fn plan(
     } else {
         // Constraints on the role see the successor as a manager.
         let mut draft = Draft::new(crate::projects::forks::without_forks(state), now);
-        if let Some(successor) = replace_manager(state, node, now, &mut plan)? {
-            draft.push(updated(successor, |spec| spec.role = Role::Manager))?;
+        let successor = successor
+            .map(|own| inherit(&mut draft, node, own, &mut plan))
+            .transpose()?;
+        if let Some(promoted) = replace_manager(&draft.state, node, successor, now, &mut plan)? {
+            let promotion = updated(promoted, |spec| spec.role = Role::Manager);
+            draft.push(promotion)?;
+        }
+        if successor.is_some() {
+            if node.spec.role == Role::Manager && is_lost(state, node.id) {
+                plan.steps.push((Action::Demote, format!("demote {name}")));
+            }
+            plan.preparations = plan.steps.len();
         }
 
         let (state, index) = (&draft.state, NodeIndex::new(&draft.state));
         let planner = Planner {
             state,
             node,
+            successor,
             inventory,
             since,
             now,
@@ -114,6 +139,36 @@ pub fn plan(
     Ok(plan)
 }
 
+/// Adds the successor's labels to `draft`, and returns its ID.
+fn inherit(
+    draft: &mut Draft,
+    node: &Node,
+    successor: Successor<'_>,
+    plan: &mut Plan,
+) -> Result<NodeId, ControlError> {
+    let id = successor.resolve(draft, node)?;
+    let record = record::find(&draft.state, node.id);
+    if record.is_some_and(|own| own.successor == Some(id)) {
+        return Ok(id);
+    }
+
+    let [old, new] = [node.id, id].map(|id| node_name(&draft.state, id));
+    if record.is_none() && node.spec.availability != Availability::Active {
+        plan.notes.insert(format!(
+            "unlike {old}, {new} takes new tasks. To change that afterwards: shoal node update --availability pause {new}"
+        ));
+    }
+    let action = Action::Inherit(id);
+    for change in action.changes(&draft.state, node, false, [0; 17], draft.now)? {
+        draft.push(change)?;
+    }
+    plan.steps.push((
+        action,
+        format!("give {new} the labels of {old}, and let it meet the same constraints"),
+    ));
+    Ok(id)
+}
+
 fn is_healthy(node: &Node) -> bool {
     node.status.state == NodeState::Ready && !node.is_sick()
 }
@@ -122,6 +177,7 @@ fn is_healthy(node: &Node) -> bool {
 fn replace_manager<'a>(
     state: &'a State,
     node: &Node,
+    chosen: Option<NodeId>,
     now: Timestamp,
     plan: &mut Plan,
 ) -> Result<Option<&'a Node>, ControlError> {
@@ -149,6 +205,7 @@ fn replace_manager<'a>(
     let successor = workers
         .into_iter()
         .filter(|own| is_healthy(own) && takes_new_tasks(own) && !own.is_behind_nat())
+        .filter(|own| chosen.is_none_or(|id| own.id == id))
         .max_by_key(|own| (own.meta.created_at, own.id))
         .filter(|_| managers.iter().all(|own| Some(own.id) != promoted));
     managers.extend(successor);
@@ -171,7 +228,9 @@ fn replace_manager<'a>(
             Action::Promote(own.id),
             format!("promote {} to a manager", node_name(state, own.id)),
         ));
-    } else if promoted.is_none() {
+    } else if promoted.is_none()
+        || (chosen.is_some() && managers.iter().all(|own| Some(own.id) != chosen))
+    {
         plan.notes.insert(format!(
             "the number of managers drops to {}, because there is no healthy worker to promote",
             managers.len()
@@ -204,7 +263,7 @@ impl<'a> Planner<'a> {
         self.await_images();
         self.find_leftovers();
 
-        let demotion = if self.node.is_manager() {
+        let demotion = if self.node.is_manager() && !self.abandons() {
             ", and demote it"
         } else {
             ""
@@ -228,11 +287,22 @@ impl<'a> Planner<'a> {
         is_lost(self.state, self.node.id)
     }
 
-    /// Returns the nodes that can take over tasks and data, the emptiest first.
+    /// Returns whether the user has given up the node, which is down, by naming a successor.
+    pub(super) fn abandons(&self) -> bool {
+        self.successor.is_some() && self.is_down()
+    }
+
+    /// Returns the nodes that can take over tasks and data: the successor, and then the emptiest.
     pub(super) fn targets(&self) -> Vec<&'a Node> {
         let mut nodes: Vec<&Node> = self.state.nodes().map(|own| &**own).collect();
         nodes.retain(|own| own.id != self.node.id && is_healthy(own) && takes_new_tasks(own));
-        nodes.sort_by_key(|own| (self.index.total_of(own.id), own.id));
+        nodes.sort_by_key(|own| {
+            (
+                Some(own.id) != self.successor,
+                self.index.total_of(own.id),
+                own.id,
+            )
+        });
         nodes
     }
 }
@@ -248,6 +318,16 @@ impl Action {
         now: Timestamp,
     ) -> Result<Vec<Change>, ControlError> {
         let (change, record) = match self {
+            Self::Inherit(id) => {
+                let new = state.existing_node(*id)?;
+                (
+                    updated(new, |spec| {
+                        spec.labels = successor::labels(state, new, node);
+                    }),
+                    record::edited(state, node.id, |own| own.successor = Some(*id)),
+                )
+            }
+            Self::Demote => (updated(node, |spec| spec.role = Role::Worker), None),
             Self::Promote(id) => (
                 updated(state.existing_node(*id)?, |spec| spec.role = Role::Manager),
                 record::edited(state, node.id, |own| own.successor = Some(*id)),

@@ -95,12 +95,27 @@ impl<'a> Planner<'a> {
     }
 
     pub(super) fn await_tasks(&mut self) {
-        let (state, stranded) = (self.state, self.stranded_services());
+        let (state, mut stranded) = (self.state, self.stranded_services());
+        let volumes = self
+            .plan
+            .stranded
+            .iter()
+            .filter_map(|name| state.volume(name));
+        stranded.extend(volumes.flat_map(|own| own.body.users.keys().map(String::as_str)));
         let mut awaited = BTreeSet::new();
         for task in state.tasks_on(self.node.id) {
             let (name, has_ended) = (task.service_name.as_str(), task.status.state.is_terminal());
             if self.is_down() && !has_ended && task.is_single_writer() {
-                self.lose(format!("service {name} allows one writer, and may still run there. Power the server off"));
+                let text = format!(
+                    "service {name} allows one writer, and may still run there. Power the server off"
+                );
+                if self.abandons() {
+                    // Its next task starts only when the node has been removed.
+                    stranded.insert(name);
+                    self.plan.notes.insert(text);
+                } else {
+                    self.lose(text);
+                }
             }
 
             // A task that has failed by itself says nothing about the retirement.

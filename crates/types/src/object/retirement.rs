@@ -9,7 +9,7 @@ use crate::NodeId;
 pub struct Retirement {
     pub node: NodeId,
     pub name: String,
-    /// The worker that was promoted in its place.
+    /// The node that replaces it, or the worker that was promoted in its place.
     pub successor: Option<NodeId>,
     /// The cluster no longer needs the node, and removes it once it has left.
     pub is_released: bool,

@@ -46,9 +46,7 @@ impl Selection {
         let (uses_session, context) = if name.is_some() {
             (false, None)
         } else if session.context == DEFAULT {
-            let is_local = matches!(session.api.endpoint(), Endpoint::Unix(_));
-            let accepts = timeout(LOCAL_TIMEOUT, accepts_nodes(&session.api));
-            (!is_local || accepts.await.unwrap_or(false), None)
+            (has_selected_swarm(session).await, None)
         } else {
             // If all of the context's managers are listed, they may be stopped, or reinstalled and empty.
             let context = store.get(&session.context)?;
@@ -65,6 +63,18 @@ impl Selection {
             });
         }
         Self::of_servers(store, name, servers)
+    }
+
+    /// Selects the swarm of the selected daemon, so that no new one is ever created.
+    pub(super) fn of_session(session: &Session) -> Result<Self> {
+        let store = Store::new(&session.config)?;
+        let context = (session.context != DEFAULT).then(|| store.get(&session.context));
+        Ok(Self {
+            uses_session: true,
+            becomes_current: false,
+            context: context.transpose()?,
+            store,
+        })
     }
 
     /// A drill does not become the current context, so that the next deployment reaches production.
@@ -166,6 +176,14 @@ impl Selection {
         }
         Ok(())
     }
+}
+
+/// Whether new servers join the swarm of the selected daemon by default.
+pub(crate) async fn has_selected_swarm(session: &Session) -> bool {
+    let is_local =
+        session.context == DEFAULT && matches!(session.api.endpoint(), Endpoint::Unix(_));
+    let accepts = timeout(LOCAL_TIMEOUT, accepts_nodes(&session.api));
+    !is_local || accepts.await.unwrap_or(false)
 }
 
 /// Whether the local daemon is a Shoal manager that other servers can join. A laptop's Docker or demo swarm is not.

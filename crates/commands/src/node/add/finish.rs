@@ -41,7 +41,7 @@ pub(super) async fn run(api: &Client, servers: &[Server], with_containers: bool)
     Ok(())
 }
 
-async fn test_nodes(api: &Client, servers: &[Server]) -> Result<check::Report> {
+pub(super) async fn node_ids(servers: &[Server]) -> Result<Vec<String>> {
     let mut listed = Vec::new();
     for server in servers {
         let info = server.api.info().await;
@@ -51,8 +51,11 @@ async fn test_nodes(api: &Client, servers: &[Server]) -> Result<check::Report> {
                 .node_id,
         );
     }
+    Ok(listed)
+}
 
-    let report = check::run(api, &listed).await?;
+async fn test_nodes(api: &Client, servers: &[Server]) -> Result<check::Report> {
+    let report = check::run(api, &node_ids(servers).await?).await?;
     output::note(report.text());
     Ok(report)
 }

@@ -19,13 +19,14 @@ mod survey;
 mod survivors;
 mod swarm;
 
-use std::{net::IpAddr, path::PathBuf};
+use std::{cell::RefCell, net::IpAddr, path::PathBuf};
 
 use futures_util::{FutureExt, future::join_all};
 use shoal_api_types::wire::{Node, SwarmInfo};
 use shoal_project::run::retry::retry;
 use shoal_types::release::{Release, Unsupported};
 
+pub(crate) use self::context::has_selected_swarm;
 use self::{
     context::Selection,
     layout::Layout,
@@ -58,9 +59,9 @@ pub(crate) struct AddArgs {
     servers: ServerArgs,
 }
 
-// The arguments that `shoal recover` has too.
-#[derive(Debug, clap::Args)]
-pub(crate) struct ServerArgs {
+// The arguments of every command that installs Shoal on servers.
+#[derive(Debug, Clone, clap::Args)]
+pub(crate) struct SetupArgs {
     /// Linux program to install (default: the one that came with this client)
     #[arg(long, value_name = "file")]
     binary: Option<PathBuf>,
@@ -76,6 +77,13 @@ pub(crate) struct ServerArgs {
     /// URL or directory of the release to install (default: this client's release)
     #[arg(long, value_name = "string", conflicts_with = "binary")]
     release: Option<String>,
+}
+
+// The arguments that `shoal recover` has too.
+#[derive(Debug, clap::Args)]
+pub(crate) struct ServerArgs {
+    #[command(flatten)]
+    setup: SetupArgs,
     /// Role of new nodes ("manager", "worker") (default: manager if that makes three managers)
     #[arg(long, value_name = "string", hide_possible_values = true)]
     role: Option<Role>,
@@ -89,6 +97,43 @@ pub(super) async fn run(session: &Session, args: &AddArgs) -> Result {
         with_containers: !args.no_check,
     };
     install(session, &args.servers, args.name.as_deref(), purpose).await
+}
+
+/// Servers that another command adds.
+pub(crate) struct Addition<'a> {
+    pub(crate) setup: &'a SetupArgs,
+    pub(crate) servers: &'a [SshAddress],
+    /// The context of the servers' own swarm. Without one, they join the selected swarm.
+    pub(crate) name: Option<&'a str>,
+    pub(crate) is_manager: Option<bool>,
+    pub(crate) with_containers: bool,
+}
+
+impl Addition<'_> {
+    /// Returns the ID of each server's node.
+    pub(crate) async fn run(self, session: &Session) -> Result<Vec<String>> {
+        let role = |is_manager| {
+            if is_manager {
+                Role::Manager
+            } else {
+                Role::Worker
+            }
+        };
+        let args = ServerArgs {
+            setup: self.setup.clone(),
+            role: self.is_manager.map(role),
+            servers: self.servers.iter().map(ToString::to_string).collect(),
+        };
+        let ids = RefCell::default();
+        let purpose = Purpose::Part {
+            with_containers: self.with_containers,
+            ids: &ids,
+        };
+        install(session, &args, self.name, purpose)
+            .boxed_local()
+            .await?;
+        Ok(ids.into_inner())
+    }
 }
 
 /// Creates a swarm of the servers, whichever swarm is selected, and calls `then` with its API.
@@ -113,14 +158,17 @@ async fn install(
         .iter()
         .map(|address| address.host.as_str())
         .collect();
-    let public = nat::assign(&args.public_addr, &names)?;
+    let public = nat::assign(&args.setup.public_addr, &names)?;
     let selection = match purpose {
-        Purpose::Add { .. } => Selection::of(session, name, &addresses).await?,
+        Purpose::Part { .. } if name.is_none() => Selection::of_session(session)?,
+        Purpose::Add { .. } | Purpose::Part { .. } => {
+            Selection::of(session, name, &addresses).await?
+        }
         Purpose::Recover(attempt, _) => {
             Selection::for_recovery(session, name, &addresses, attempt.options.drill)?
         }
     };
-    let servers = connect(addresses, !args.no_packages).await?;
+    let servers = connect(addresses, !args.setup.no_packages).await?;
     let mut programs: Vec<Program> = Vec::new();
     let mut program_of = Vec::new();
     for server in &servers {
@@ -128,7 +176,11 @@ async fn install(
         let known = programs.iter().position(|own| own.machine == *machine);
         program_of.push(known.unwrap_or(programs.len()));
         if known.is_none() {
-            let program = Program::get(args.binary.as_deref(), args.release.as_deref(), machine);
+            let program = Program::get(
+                args.setup.binary.as_deref(),
+                args.setup.release.as_deref(),
+                machine,
+            );
             let program = program.boxed_local().await?;
             programs.push(program.with_restic().boxed_local().await?);
         }
@@ -301,7 +353,7 @@ async fn add(
             token: String::new(),
         },
     };
-    let interface = args.interface.as_deref();
+    let interface = args.setup.interface.as_deref();
     let links = hosts.iter().zip(public);
     let links = links.map(|(host, public)| network.links(host, interface, *public).boxed_local());
     let links = all(links.collect()).await?;

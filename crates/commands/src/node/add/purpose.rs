@@ -1,4 +1,6 @@
-//! The steps in which `shoal recover` differs from `shoal node add`.
+//! The steps in which other commands differ from `shoal node add`.
+
+use std::cell::RefCell;
 
 use futures_util::future::LocalBoxFuture;
 use shoal_api_types::client::Client;
@@ -12,7 +14,14 @@ pub(super) type Continuation<'a> = &'a (dyn Fn(Client) -> LocalBoxFuture<'a, Res
 /// What the servers are added for.
 #[derive(Clone, Copy)]
 pub(super) enum Purpose<'a> {
-    Add { with_containers: bool },
+    Add {
+        with_containers: bool,
+    },
+    /// A step of another command, which needs the IDs of the servers' nodes.
+    Part {
+        with_containers: bool,
+        ids: &'a RefCell<Vec<String>>,
+    },
     Recover(&'a Attempt, Continuation<'a>),
 }
 
@@ -20,7 +29,7 @@ impl Purpose<'_> {
     /// Refuses a recovery if the swarm is in use, or cannot read the backup.
     pub(super) async fn check(self, api: &Client) -> Result {
         match self {
-            Self::Add { .. } => Ok(()),
+            Self::Add { .. } | Self::Part { .. } => Ok(()),
             Self::Recover(attempt, _) => attempt.check(api).await,
         }
     }
@@ -29,6 +38,13 @@ impl Purpose<'_> {
     pub(super) async fn finish(self, api: &Client, servers: &[Server]) -> Result {
         match self {
             Self::Add { with_containers } => finish::run(api, servers, with_containers).await,
+            Self::Part {
+                with_containers,
+                ids,
+            } => {
+                ids.replace(finish::node_ids(servers).await?);
+                finish::run(api, servers, with_containers).await
+            }
             Self::Recover(_, then) => {
                 finish::run(api, servers, false).await?;
                 then(api.clone()).await

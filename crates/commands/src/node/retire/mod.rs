@@ -5,30 +5,26 @@
 
 mod context;
 mod names;
+pub(crate) mod replace;
+mod rescue;
+mod steps;
 
-use std::{collections::BTreeSet, time::Duration};
+use std::time::Duration;
 
 use shoal_api_types::{
     client::Client,
     wire::{LocalNodeState, RetirePlan, RetireRequest},
 };
-use shoal_project::{error::is_transient, run::wait::Wait, text::printable::one_line};
-use tokio::time::Instant;
 
+use self::steps::{Run, list};
 use super::reboot::parse_timeout;
 use crate::{
     error::{CliError, Result},
     opts::Consent,
-    output::{self, Terminal},
+    output,
     service::node_id,
     session::{Session, retried},
 };
-
-const POLL: Duration = Duration::from_millis(300);
-/// A loss that passes within this time came from a late report.
-const LOSS_TIMEOUT: Duration = Duration::from_secs(15);
-/// The time for the managers to elect a leader, and for the nodes to reconnect.
-const ERROR_TIMEOUT: Duration = Duration::from_secs(90);
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct RetireArgs {
@@ -36,12 +32,27 @@ pub(crate) struct RetireArgs {
     #[arg(short, long)]
     force: bool,
     #[command(flatten)]
-    consent: Consent,
+    options: Options,
+    #[arg(value_name = "NODE")]
+    node: String,
+}
+
+// The arguments of every command that retires a node.
+#[derive(Debug, Clone, Copy, clap::Args)]
+pub(crate) struct Options {
+    #[command(flatten)]
+    pub(crate) consent: Consent,
     /// Time to wait for each step, except for the move of a volume
     #[arg(long, value_name = "duration", default_value = "10m", value_parser = parse_timeout)]
     timeout: Duration,
-    #[arg(value_name = "NODE")]
-    node: String,
+}
+
+/// A node that is gone.
+pub(crate) struct Retired {
+    /// The cluster's record of the retirement.
+    pub(crate) record: RetirePlan,
+    /// A client that still reaches a manager.
+    pub(crate) api: Client,
 }
 
 pub(super) async fn run(session: &Session, args: &RetireArgs) -> Result {
@@ -57,73 +68,90 @@ pub(super) async fn run(session: &Session, args: &RetireArgs) -> Result {
         ));
     }
 
-    let reference = node_id(api, name).await?;
-    let mut plan = retried(|| api.retire_node(&reference, &RetireRequest::default(), true)).await?;
-    if plan.steps.is_empty() {
-        if !args.consent.preview.plan {
-            context::hand_over(session, &plan.id, None).await?;
-        }
-        return conclude(name, &plan);
-    }
-
-    let node = api.node(&plan.id).await?;
-    Box::pin(names::check(session, &node, &mut plan)).await?;
-    for (title, lines) in [
-        ("Plan", &plan.steps),
-        ("Note", &plan.notes),
-        ("Cannot move", &plan.losses),
-    ] {
-        if !lines.is_empty() {
-            output::line(format!("{title}:{}\n", list(lines)))?;
-        }
-    }
-    if !plan.losses.is_empty() && !args.force && !args.consent.preview.plan {
-        return Err(CliError::message(format!(
-            "{name} was not retired, so keep its server. Resolve what cannot move, or pass --force to leave it behind"
-        )));
-    }
-    if !args.consent.applies("Nothing was changed")? {
-        return Ok(());
-    }
-
-    let mut run = Run {
-        args,
-        id: plan.id,
-        request: RetireRequest {
-            force: args.force,
-            since: plan.since,
-            ..RetireRequest::default()
-        },
-        shown: BTreeSet::from_iter(plan.losses),
+    let retirement = Retirement {
+        name,
+        reference: &node_id(api, name).await?,
+        force: args.force,
+        options: args.options,
+        last_step: None,
+        remedy: "pass --force to leave it behind",
     };
-    let steps = async {
-        run.advance(api).await?;
-        // The context changes before the demotion, so that a repeated run reaches a manager.
-        let other = context::hand_over(session, &node.id, Some(&node)).await?;
-        run.request.finish = true;
-        run.advance(other.as_ref().unwrap_or(api)).await
-    };
-    let advice = format!(
-        "\nThe retirement of {name} has not finished, so keep its server. To continue, run the command again"
-    );
-    let result = Box::pin(steps)
-        .await
-        .map_err(|error| error.wrap("", advice))?;
-
-    // The plan may have been shown hours ago.
-    if !plan.notes.is_empty() {
-        output::line(format!(
-            "\nBefore you delete the server, note:{}",
-            list(&plan.notes)
-        ))?;
+    match Box::pin(retirement.run(session)).await? {
+        Some(retired) => conclude(name, &retired.record),
+        None => Ok(()),
     }
-    conclude(name, &result)
 }
 
-fn list(lines: &[String]) -> String {
-    lines
-        .iter()
-        .fold(String::new(), |text, line| text + "\n  " + &one_line(line))
+pub(crate) struct Retirement<'a> {
+    pub(crate) name: &'a str,
+    pub(crate) reference: &'a str,
+    pub(crate) force: bool,
+    pub(crate) options: Options,
+    /// Describes how the caller then deletes the server. The user confirms it with the plan.
+    pub(crate) last_step: Option<String>,
+    /// How to continue although something cannot move.
+    pub(crate) remedy: &'a str,
+}
+
+impl Retirement<'_> {
+    /// Shows the plan, and applies it. Returns `None` if the user only wants to see it.
+    pub(crate) async fn run(self, session: &Session) -> Result<Option<Retired>> {
+        let (api, name, consent) = (&session.api, self.name, self.options.consent);
+        let mut plan =
+            retried(|| api.retire_node(self.reference, &RetireRequest::default(), true)).await?;
+        if plan.steps.is_empty() {
+            let mut other = None;
+            if !consent.preview.plan {
+                other = context::hand_over(session, &plan.id, None).await?;
+            }
+            if let Some(step) = self.last_step.filter(|_| self.force || !plan.is_forced) {
+                output::line(format!("Plan:{}\n", list(&[step])))?;
+                if !consent.applies("Nothing was changed")? {
+                    return Ok(None);
+                }
+            }
+            let api = other.unwrap_or_else(|| api.clone());
+            return Ok(Some(Retired { record: plan, api }));
+        }
+
+        let node = api.node(&plan.id).await?;
+        for host in Box::pin(names::check(session, &node, &mut plan)).await? {
+            host.add_to(&mut plan);
+        }
+        let deletes = self.last_step.is_some();
+        plan.steps.extend(self.last_step);
+        steps::print(&plan)?;
+        if !plan.losses.is_empty() && !self.force && !consent.preview.plan {
+            return Err(CliError::message(format!(
+                "{name} was not retired, so keep its server. Resolve what cannot move, or {}",
+                self.remedy
+            )));
+        }
+        if !consent.applies("Nothing was changed")? {
+            return Ok(None);
+        }
+
+        let mut run = Run::new(&plan, self.force, self.options.timeout);
+        let steps = async {
+            run.advance(api).await?;
+            run.finish(session, &node).await
+        };
+        let advice = format!(
+            "\nThe retirement of {name} has not finished, so keep its server. To continue, run the command again"
+        );
+        let (record, api) = Box::pin(steps)
+            .await
+            .map_err(|error| error.wrap("", advice))?;
+
+        // The plan may have been shown hours ago.
+        if !plan.notes.is_empty() && !deletes {
+            output::line(format!(
+                "\nBefore you delete the server, note:{}",
+                list(&plan.notes)
+            ))?;
+        }
+        Ok(Some(Retired { record, api }))
+    }
 }
 
 fn conclude(name: &str, plan: &RetirePlan) -> Result {
@@ -138,84 +166,4 @@ fn conclude(name: &str, plan: &RetirePlan) -> Result {
     } else {
         format!("{name} is retired. The server may be deleted.")
     })
-}
-
-struct Run<'a> {
-    args: &'a RetireArgs,
-    id: String,
-    request: RetireRequest,
-    /// The steps and losses that were printed.
-    shown: BTreeSet<String>,
-}
-
-impl Run<'_> {
-    /// Requests steps until the node is empty or, with `finish`, gone.
-    async fn advance(&mut self, api: &Client) -> Result<RetirePlan> {
-        let (mut progress_at, mut sound_at) = (Instant::now(), Instant::now());
-        Wait::unlimited(&Terminal).slowing_to(POLL).until(async |_| {
-            let plan = self.next(api).await?;
-            let is_done = plan.is_empty && !self.request.finish;
-            let Some(step) = plan.steps.first().filter(|_| !is_done) else {
-                return Ok(Some(plan));
-            };
-
-            if plan.losses.is_empty() || self.args.force {
-                sound_at = Instant::now();
-                if self.show("", step) || plan.is_moving {
-                    (progress_at, self.request.give_up) =
-                        (sound_at, self.request.give_up && plan.is_empty);
-                }
-            } else if sound_at.elapsed() > LOSS_TIMEOUT {
-                return Err(CliError::message(format!(
-                    "Cannot move:{}",
-                    list(&plan.losses)
-                )));
-            }
-
-            if progress_at.elapsed() > self.args.timeout
-                && (plan.losses.is_empty() || self.args.force)
-            {
-                if !self.args.force || self.request.give_up {
-                    return Err(CliError::message(format!(
-                        "this step has timed out: {}. See \"shoal status\", or pass --force to continue after the timeout",
-                        one_line(step)
-                    )));
-                }
-                self.request.give_up = true;
-            }
-            Ok(None)
-        }).await
-    }
-
-    async fn next(&mut self, api: &Client) -> Result<RetirePlan> {
-        let plan = Wait::within(&Terminal, ERROR_TIMEOUT)
-            .slowing_to(POLL)
-            .until(async |is_late| {
-                match api
-                    .retire_node(&self.id, &self.request, false)
-                    .await
-                    .map_err(CliError::from)
-                {
-                    Err(error) if is_transient(&error) && !is_late => Ok(None),
-                    result => result.map(Some),
-                }
-            })
-            .await?;
-
-        if self.args.force {
-            for loss in &plan.losses {
-                self.show("WARNING: ", loss);
-            }
-        }
-        Ok(plan)
-    }
-
-    /// Prints a line once, and returns whether it is new.
-    fn show(&mut self, prefix: &str, text: &str) -> bool {
-        let is_new = self.shown.insert(text.to_owned());
-        if is_new {
-            output::note(format!("{prefix}{}", one_line(text)));
-        }
-        is_new
-    }
 }

@@ -10,8 +10,44 @@ use shoal_project::run::{probe::resolve, retry::concurrently};
 
 use crate::{error::Result, remote::address::SshAddress, session::Session};
 
-/// Adds them to the losses and notes of `plan`.
-pub(super) async fn check(session: &Session, node: &Node, plan: &mut RetirePlan) -> Result {
+/// A route's host name that may lead to the node.
+pub(super) struct Host {
+    pub(super) name: String,
+    pub(super) lead: Lead,
+    pub(super) addresses: Vec<IpAddr>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Lead {
+    /// It resolves to this address of the node, and to no other node.
+    Only(IpAddr),
+    Also(IpAddr),
+    /// It resolves to no node's known address, as behind a load balancer.
+    Unknown,
+}
+
+impl Host {
+    /// Adds the host to the losses or notes of a retirement without a successor.
+    pub(super) fn add_to(&self, plan: &mut RetirePlan) {
+        let host = &self.name;
+        match self.lead {
+            Lead::Only(_) => plan.losses.push(format!(
+                "{host} resolves only to this server. Point its DNS records at other nodes, and wait until the old ones have expired"
+            )),
+            Lead::Also(_) => plan.notes.push(format!("{host} also resolves to this server. Remove that DNS record")),
+            Lead::Unknown => plan.notes.push(format!(
+                "{host} resolves to no node's known address. Check that its DNS records or load balancer lead to other nodes"
+            )),
+        }
+    }
+}
+
+/// Returns the host names, and adds the rest to the losses and notes of `plan`.
+pub(super) async fn check(
+    session: &Session,
+    node: &Node,
+    plan: &mut RetirePlan,
+) -> Result<Vec<Host>> {
     let (api, all) = (&session.api, Filters::default());
     let (nodes, routes, router, access, backups, info) = tokio::try_join!(
         api.nodes(&all).into_future(),
@@ -40,11 +76,21 @@ pub(super) async fn check(session: &Session, node: &Node, plan: &mut RetirePlan)
     let lookups = hosts
         .iter()
         .map(async |host| resolve(&host.replace('*', "wildcard")).await);
-    for (host, found) in hosts.iter().zip(concurrently(lookups).await) {
-        judge(host, &found, &own, &others, plan);
-    }
+    let found = hosts.iter().zip(concurrently(lookups).await);
+    let found = found.filter_map(|(host, addresses)| {
+        let lead = judge(&addresses, &own, &others)?;
+        Some(Host {
+            name: (*host).to_owned(),
+            lead,
+            addresses,
+        })
+    });
+    let hosts = found.collect();
 
-    if !routes.is_empty() && router.nodes.iter().map(|own| &own.id).eq([&node.id]) {
+    if !plan.has_successor
+        && !routes.is_empty()
+        && router.nodes.iter().map(|own| &own.id).eq([&node.id])
+    {
         let constraints = &router.spec.constraints;
         // The successor of a manager gets its role during the retirement.
         if !constraints.iter().all(|text| text.starts_with("node.role")) {
@@ -75,11 +121,11 @@ pub(super) async fn check(session: &Session, node: &Node, plan: &mut RetirePlan)
             "{endpoint} leads to this node. Afterwards, use another manager"
         ));
     }
-    Ok(())
+    Ok(hosts)
 }
 
 /// The login usually has the public address of a node whose address in the swarm is private.
-async fn addresses(node: &Node) -> Vec<IpAddr> {
+pub(super) async fn addresses(node: &Node) -> Vec<IpAddr> {
     let mut found = lookup(node.spec.labels.get(LOGIN_LABEL).map_or("", String::as_str)).await;
     found.extend(node.status.addr.parse::<IpAddr>().ok());
     found
@@ -102,19 +148,20 @@ fn target_host(target: &str) -> &str {
     .unwrap_or_default()
 }
 
-/// `host` resolves to `found`. An unknown address may be the server's other one, such as for IPv6.
-fn judge(host: &str, found: &[IpAddr], own: &[IpAddr], others: &[IpAddr], plan: &mut RetirePlan) {
-    let has = |known: &[IpAddr]| found.iter().any(|address| known.contains(address));
-    match (has(own), has(others)) {
-        _ if found.iter().any(IpAddr::is_loopback) => {}
-        (true, false) => plan.losses.push(format!(
-            "{host} resolves only to this server. Point its DNS records at other nodes, and wait until the old ones have expired"
-        )),
-        (true, true) => plan.notes.push(format!("{host} also resolves to this server. Remove that DNS record")),
-        (false, false) => plan.notes.push(format!(
-            "{host} resolves to no node's known address. Check that its DNS records or load balancer lead to other nodes"
-        )),
-        (false, true) => {}
+/// A host resolves to `found`. An unknown address may be the server's other one, such as for IPv6.
+fn judge(found: &[IpAddr], own: &[IpAddr], others: &[IpAddr]) -> Option<Lead> {
+    let among = |known: &[IpAddr]| {
+        found
+            .iter()
+            .copied()
+            .find(|address| known.contains(address))
+    };
+    match (among(own), among(others)) {
+        _ if found.iter().any(IpAddr::is_loopback) => None,
+        (Some(address), None) => Some(Lead::Only(address)),
+        (Some(address), Some(_)) => Some(Lead::Also(address)),
+        (None, None) => Some(Lead::Unknown),
+        (None, Some(_)) => None,
     }
 }
 
@@ -123,19 +170,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_that_leads_to_no_other_node_is_a_loss() {
+    fn a_name_is_judged_by_the_nodes_that_it_leads_to() {
         let [own, other, unknown] = [1, 2, 3].map(|last| IpAddr::from([192, 0, 2, last]));
         for (found, expected) in [
-            (vec![own], (1, 0)),
-            (vec![own, unknown], (1, 0)),
-            (vec![own, other], (0, 1)),
-            (vec![unknown], (0, 1)),
-            (vec![], (0, 1)),
-            (vec![other], (0, 0)),
+            (vec![own], Some(Lead::Only(own))),
+            (vec![own, unknown], Some(Lead::Only(own))),
+            (vec![own, other], Some(Lead::Also(own))),
+            (vec![unknown], Some(Lead::Unknown)),
+            (vec![], Some(Lead::Unknown)),
+            (vec![other], None),
         ] {
-            let mut plan = RetirePlan::default();
-            judge("shop.example", &found, &[own], &[other], &mut plan);
-            assert_eq!((plan.losses.len(), plan.notes.len()), expected, "{found:?}");
+            assert_eq!(judge(&found, &[own], &[other]), expected, "{found:?}");
         }
     }
 

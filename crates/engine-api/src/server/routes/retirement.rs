@@ -11,7 +11,7 @@ use axum::{
 use http::{Method, Request, StatusCode};
 use shoal_manager::{
     Backups, Control, State,
-    retirement::{self, Action, Inventory},
+    retirement::{self, Action, Inventory, Successor},
 };
 use shoal_types::{
     NodeId, Timestamp, host_path,
@@ -113,9 +113,17 @@ pub(crate) async fn step(
     } else {
         Timestamp(request.since)
     };
+    let successor = match (
+        request.successor.as_str(),
+        request.planned_successor.as_str(),
+    ) {
+        ("", "") => None,
+        ("", name) if is_dry => Some(Successor::Planned(name)),
+        (reference, _) => Some(Successor::Node(find::node(&state, reference)?.id)),
+    };
     let decide = |state: &State, inventory: Option<&Inventory>| -> ApiResult<_> {
         let node = find::node(state, node.id.as_str())?.clone();
-        let mut plan = retirement::plan(state, &node, inventory, since, now)?;
+        let mut plan = retirement::plan(state, &node, successor, inventory, since, now)?;
         while request.give_up && plan.steps[0].0 == Action::Await {
             plan.losses
                 .insert(format!("failed to {}", plan.steps.remove(0).1));
@@ -126,20 +134,27 @@ pub(crate) async fn step(
     // The node measures its volumes for this, so it is asked only before the steps that lose data.
     let steps = decide(&state, None)?.1.steps;
     let is_released = steps.iter().all(|(action, _)| *action != Action::Release);
-    let (state, (inventory, losses)) =
-        if !is_released && (is_dry || matches!(steps[0].0, Action::Set(_) | Action::Release)) {
-            let found = inspect(&backend, &control, &state, node).await?;
-            (control.state().await?, found)
-        } else {
-            (state.clone(), (None, Vec::new()))
-        };
+    let (state, (inventory, losses)) = if !is_released
+        && (is_dry || (!request.prepare && matches!(steps[0].0, Action::Set(_) | Action::Release)))
+    {
+        let found = inspect(&backend, &control, &state, node).await?;
+        (control.state().await?, found)
+    } else {
+        (state.clone(), (None, Vec::new()))
+    };
     let (node, mut plan) = decide(&state, inventory.as_ref())?;
     plan.losses.extend(losses);
 
     let action = plan.steps[0].0.clone();
-    let may_continue = request.force || plan.losses.is_empty();
+    let may_continue = request.force || (plan.losses.is_empty() && plan.stranded.is_empty());
     let is_empty = may_continue && (is_released || action == Action::Release);
-    if may_continue && !is_dry && (request.finish || !is_empty) {
+    let is_preparing = plan.preparations > 0;
+    let performs = if request.prepare {
+        is_preparing
+    } else {
+        may_continue && (request.finish || !is_empty)
+    };
+    if performs && !is_dry {
         if action == Action::Remove {
             // A node that cannot leave, such as one with a stalled disk, is removed all the same.
             let _ = timeout(NODE_TIMEOUT, dismiss(&backend, &control, node.id)).await;
@@ -155,6 +170,9 @@ pub(crate) async fn step(
         since: since.0,
         is_moving: action == Action::AwaitMove,
         is_empty,
+        preparations: plan.preparations.try_into().unwrap_or(0),
+        has_successor: successor.is_some(),
+        stranded: Vec::from_iter(plan.stranded),
         is_forced: request.force
             || retirement::retirements(&state)
                 .iter()

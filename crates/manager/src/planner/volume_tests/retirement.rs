@@ -16,7 +16,7 @@ use super::{
     world::{World, spec},
 };
 use crate::{
-    retirement::{self, Action, Inventory, Plan, record},
+    retirement::{self, Action, Inventory, Plan, Successor, record},
     testing::node_id,
 };
 
@@ -36,7 +36,15 @@ fn cluster() -> World {
 
 fn plan(world: &World, inventory: Option<&Inventory>) -> Plan {
     let node = world.state.node(&node_id(1)).unwrap();
-    retirement::plan(&world.state, node, inventory, Timestamp::EPOCH, world.now).unwrap()
+    retirement::plan(
+        &world.state,
+        node,
+        None,
+        inventory,
+        Timestamp::EPOCH,
+        world.now,
+    )
+    .unwrap()
 }
 
 /// Performs steps until the next one is `last`.
@@ -257,4 +265,54 @@ fn a_retirement_can_be_abandoned_before_the_drain() {
     let cancellation = record::cancellation(&world.state, node, &node.spec);
     world.commit(Vec::from_iter(cancellation));
     assert!(retirement::retirements(&world.state).is_empty());
+}
+
+fn replacement(world: &World, successor: Successor<'_>) -> Plan {
+    let node = world.state.node(&node_id(1)).unwrap();
+    retirement::plan(
+        &world.state,
+        node,
+        Some(successor),
+        None,
+        Timestamp::EPOCH,
+        world.now,
+    )
+    .unwrap()
+}
+
+#[test]
+fn a_successor_takes_over_the_services_that_name_the_node() {
+    let mut world = cluster();
+    let mut pinned = spec("pinned", 1, Follow, &["files"]);
+    pinned.task.placement.constraints = vec![format!("node.id=={}", node_id(1))];
+    world.create(pinned);
+    assert_eq!(world.running("pinned"), [1]);
+    assert!(!plan(&world, None).losses.is_empty());
+
+    for successor in [Successor::Planned("new"), Successor::Node(node_id(2))] {
+        let plan = replacement(&world, successor);
+        assert!(plan.losses.is_empty(), "{plan:?}");
+        let Action::Inherit(new) = plan.steps[0].0 else {
+            panic!("{plan:?}")
+        };
+        for (action, _) in &plan.steps {
+            if let Action::Move { to, .. } | Action::Promote(to) = action {
+                assert_eq!(*to, new, "{plan:?}");
+            }
+        }
+    }
+}
+
+#[test]
+fn a_dead_manager_is_demoted_before_its_volumes_are_saved() {
+    let mut world = cluster();
+    let node = world.state.node(&node_id(1)).unwrap();
+    let (id, mut status) = (node.id, node.status.clone());
+    status.state = NodeState::Down;
+    world.commit(vec![Change::SetNodeStatus { id, status }]);
+
+    let plan = replacement(&world, Successor::Node(node_id(3)));
+    assert_eq!(plan.steps[plan.preparations - 1].0, Action::Demote);
+    assert_eq!(Vec::from_iter(&plan.stranded), ["data", "wal"]);
+    assert!(plan.losses.is_empty(), "{plan:?}");
 }

@@ -362,8 +362,15 @@ fn a_fork_changes_no_problem_backup_or_retirement() {
         let (mut tracker, usage) = (Tracker::new(&state), ClusterUsage::default());
         tracker.update(&state, &usage, NOW);
         let (problems, _) = tracker.update(&state, &usage, NOW.after(Duration::from_hours(1)));
-        let plan =
-            retirement::plan(&state, state.node(&node_id(2)).unwrap(), None, NOW, NOW).unwrap();
+        let plan = retirement::plan(
+            &state,
+            state.node(&node_id(2)).unwrap(),
+            None,
+            None,
+            NOW,
+            NOW,
+        )
+        .unwrap();
         (
             problems.list,
             plan.steps,

@@ -1,5 +1,10 @@
 //! `shoal plugin …`.
 
+use std::{
+    io,
+    path::{Path, PathBuf},
+};
+
 use clap::{Args, Subcommand};
 use shoal_api_types::wire::{Plugin, PluginPrivilege};
 use shoal_project::{model::reference::parse, text::human};
@@ -18,9 +23,19 @@ use crate::{
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum PluginCommand {
+    /// Create a plugin from a directory with config.json and rootfs
+    Create {
+        /// Accepted for Docker's scripts, without effect
+        #[arg(long, hide = true)]
+        compress: bool,
+        #[arg(value_name = "PLUGIN")]
+        plugin: String,
+        #[arg(value_name = "DIRECTORY")]
+        directory: PathBuf,
+    },
     /// Disable a plugin
     Disable {
-        /// Disable the plugin even if it has volumes
+        /// Disable the plugin even if it is in use
         #[arg(short, long)]
         force: bool,
         #[arg(value_name = "PLUGIN")]
@@ -41,7 +56,7 @@ pub(crate) enum PluginCommand {
         #[arg(required = true, value_name = "PLUGIN")]
         plugins: Vec<String>,
     },
-    /// Install a volume plugin from a registry
+    /// Install a plugin from a registry
     Install(InstallArgs),
     /// List plugins
     #[command(visible_alias = "list")]
@@ -52,10 +67,15 @@ pub(crate) enum PluginCommand {
         #[command(flatten)]
         args: ListArgs,
     },
+    /// Push a plugin to a registry
+    Push {
+        #[arg(value_name = "PLUGIN")]
+        plugin: String,
+    },
     /// Remove one or more plugins
     #[command(visible_alias = "remove")]
     Rm {
-        /// Remove the plugin even if it is enabled or has volumes
+        /// Remove the plugin even if it is enabled or in use
         #[arg(short, long)]
         force: bool,
         #[arg(required = true, value_name = "PLUGIN")]
@@ -68,6 +88,23 @@ pub(crate) enum PluginCommand {
         #[arg(required = true, value_name = "KEY=VALUE")]
         settings: Vec<String>,
     },
+    /// Upgrade a disabled plugin, and keep its settings and data
+    Upgrade(UpgradeArgs),
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct UpgradeArgs {
+    /// Grant the plugin's privileges without a prompt
+    #[arg(long)]
+    grant_all_permissions: bool,
+    /// Do not ask if REMOTE is another repository than the plugin's
+    #[arg(long)]
+    skip_remote_check: bool,
+    #[arg(value_name = "PLUGIN")]
+    plugin: String,
+    /// The new version (default: the reference that the plugin was installed from)
+    #[arg(value_name = "REMOTE")]
+    remote: Option<String>,
 }
 
 #[derive(Debug, Args)]
@@ -90,6 +127,16 @@ pub(crate) struct InstallArgs {
 pub(crate) async fn run(session: &Session, command: PluginCommand) -> Result {
     let api = &session.api;
     match command {
+        PluginCommand::Create {
+            plugin, directory, ..
+        } => create(session, &plugin, directory).await,
+        PluginCommand::Push { plugin } => {
+            let name = api.plugin(&plugin).await?.name;
+            let auth = session.config.registry_auth(&parse(&name)?)?;
+            let push = api.push_plugin(&name).registry_auth(Some(&auth));
+            progress::stream(push, Board::new(false)).await.map(drop)
+        }
+        PluginCommand::Upgrade(args) => upgrade(session, &args).await,
         PluginCommand::Disable { force, plugin } => {
             for_each_name(&[plugin], false, |plugin| api.disable_plugin(plugin, force)).await
         }
@@ -126,17 +173,7 @@ async fn install(session: &Session, args: &InstallArgs) -> Result {
         format!("{}:{tag}", reference.familiar_name())
     });
     let auth = session.config.registry_auth(&reference)?;
-    let privileges = api
-        .plugin_privileges(&args.plugin)
-        .registry_auth(Some(&auth))
-        .await?;
-    if !args.grant_all_permissions && !privileges.is_empty() && !grants(&args.plugin, &privileges)?
-    {
-        return Err(CliError::message(format!(
-            "permission denied while installing plugin {}; to skip the prompt, use --grant-all-permissions",
-            args.plugin
-        )));
-    }
+    let privileges = granted(session, &args.plugin, &auth, args.grant_all_permissions).await?;
     let pull = api.pull_plugin(&args.plugin, &name, &privileges);
     progress::stream(pull.registry_auth(Some(&auth)), Board::new(false)).await?;
     if !args.settings.is_empty()
@@ -150,6 +187,93 @@ async fn install(session: &Session, args: &InstallArgs) -> Result {
         api.enable_plugin(&name, 0).await?;
     }
     output::line(format!("Installed plugin {}", args.plugin))
+}
+
+async fn create(session: &Session, name: &str, directory: PathBuf) -> Result {
+    for part in ["config.json", "rootfs"] {
+        let path = directory.join(part);
+        path.metadata().map_err(CliError::path(&path))?;
+    }
+
+    let (writer, reader) = tokio::io::duplex(256 << 10);
+    let (writer, path) = (tokio_util::io::SyncIoBridge::new(writer), directory.clone());
+    let packing = tokio::task::spawn_blocking(move || pack(&path, writer));
+    let created = session.api.create_plugin(name).tar(reader).await;
+    match packing
+        .await
+        .unwrap_or_else(|error| Err(io::Error::other(error)))
+    {
+        Err(error) if error.kind() != io::ErrorKind::BrokenPipe => {
+            // The daemon cannot tell an archive that ends between two files from a whole one.
+            if created.is_ok() {
+                session.api.remove_plugin(name, true).await?;
+            }
+            Err(CliError::path(&directory)(error))
+        }
+        _ => created
+            .map_err(CliError::from)
+            .and_then(|()| output::line(name)),
+    }
+}
+
+fn pack(directory: &Path, writer: impl io::Write) -> io::Result<()> {
+    let mut archive = tar::Builder::new(writer);
+    archive.append_path_with_name(directory.join("config.json"), "config.json")?;
+    archive.follow_symlinks(false);
+    archive.append_dir_all("rootfs", directory.join("rootfs"))?;
+    archive.finish()
+}
+
+async fn upgrade(session: &Session, args: &UpgradeArgs) -> Result {
+    let plugin = session.api.plugin(&args.plugin).await?;
+    let (name, old) = (&plugin.name, &plugin.reference);
+    if plugin.enabled {
+        return Err(CliError::message(format!(
+            "plugin {name} is enabled. Disable it first: shoal plugin disable {name}"
+        )));
+    }
+    let remote = args.remote.as_ref().unwrap_or(old);
+    if remote.is_empty() {
+        return Err(CliError::message(format!(
+            "plugin {name} came from no registry. Name the new version: shoal plugin upgrade {name} REMOTE"
+        )));
+    }
+
+    let reference = parse(remote)?;
+    let is_other = parse(old).is_ok_and(|old| old.familiar_name() != reference.familiar_name());
+    if is_other
+        && !args.skip_remote_check
+        && !output::confirm(&format!(
+            "{name} was installed from {old}. Replace it with {remote}?"
+        ))?
+    {
+        return Err(CliError::message(
+            "Nothing was changed. To skip the prompt, use --skip-remote-check",
+        ));
+    }
+
+    let auth = session.config.registry_auth(&reference)?;
+    let privileges = granted(session, remote, &auth, args.grant_all_permissions).await?;
+    let upgrade = session.api.upgrade_plugin(name, remote, &privileges);
+    progress::stream(upgrade.registry_auth(Some(&auth)), Board::new(false)).await?;
+    output::line(format!("Upgraded plugin {name} to {remote}"))
+}
+
+/// Returns the privileges that `remote` needs, or fails if the user refuses them.
+async fn granted(
+    session: &Session,
+    remote: &str,
+    auth: &str,
+    all: bool,
+) -> Result<Vec<PluginPrivilege>> {
+    let privileges = session.api.plugin_privileges(remote);
+    let privileges = privileges.registry_auth(Some(auth)).await?;
+    if !all && !privileges.is_empty() && !grants(remote, &privileges)? {
+        return Err(CliError::message(format!(
+            "permission denied while installing plugin {remote}; to skip the prompt, use --grant-all-permissions"
+        )));
+    }
+    Ok(privileges)
 }
 
 fn grants(plugin: &str, privileges: &[PluginPrivilege]) -> Result<bool> {

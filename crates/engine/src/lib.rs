@@ -64,7 +64,7 @@ pub use self::{
         Tree, unpack_archive,
     },
     image_config::{image_config, image_labels},
-    log_drivers::LogSource,
+    log_drivers::{LogPluginReport, LogSource},
     logs::LogRecord,
     machine::Machine,
     owner::{Command, Ended, Foreground, Owner, Stage, Update, WaitFor},

@@ -67,6 +67,8 @@ pub enum OpenError {
     Network(#[from] NetworkError),
     #[error("failed to load the log forwarding state")]
     Forwarding(#[source] std::io::Error),
+    #[error("invalid default log driver; install a plugin before you make it the default")]
+    LogDriver(#[from] shoal_types::spec::LogDriverError),
 }
 
 impl Engine {
@@ -110,6 +112,7 @@ impl Engine {
             ports: Holders::default(),
         };
         let plugins = Plugins::open(config.dir.join("plugins"), config.volatile.clone());
+        plugins.check_log_driver(&tools.log)?;
         let records = Records::open(config.dir.clone(), config.volatile)?;
         let networks = config.dir.join("networks");
         let networks = Networks::open(config.datapath, networks, config.networks)?;

@@ -99,7 +99,7 @@ pub use load::{LoadError, Loaded};
 pub use on_disk::on_disk;
 pub use open::{ImageConfig, OpenError};
 pub use platform::{ParsePlatformError, Platform};
-pub use plugin::RemotePlugin;
+pub use plugin::{PluginArchiveError, RemotePlugin};
 pub use private_names::private_prefix;
 pub use progress::{Progress, ProgressSink};
 pub use project_files::ProjectFiles;

@@ -214,9 +214,19 @@ impl Agent {
         report_replicas(inner.engine.volumes().replica_copies());
         let describing = inner.clone();
         let built_in = inner.description.borrow().plugins.clone();
-        let report_plugins = move |names: Vec<String>| {
+        let report_plugins = move |names: Vec<String>, logs: shoal_engine::LogPluginReport| {
             let volumes = names.into_iter().map(|name| ("Volume".to_owned(), name));
-            let plugins = built_in.iter().cloned().chain(volumes).collect();
+            let log_names = logs
+                .enabled
+                .into_iter()
+                .map(|name| ("Log".to_owned(), name));
+            let plugins = built_in
+                .iter()
+                .cloned()
+                .chain(volumes)
+                .chain(log_names)
+                .collect();
+            describing.describe(|node| &mut node.extensions.log_plugin_faults, logs.faults);
             describing.describe(|node| &mut node.plugins, plugins);
         };
         let describing = inner.clone();

@@ -230,11 +230,18 @@ async fn changed_parts(volumes: &Arc<Volumes>, reported: &[(String, Parts)]) {
 }
 
 /// Calls `report` with the names of the node's volume plugins whenever they may have changed. Never returns.
-pub(crate) async fn watch_plugins(engine: Engine, report: impl Fn(Vec<String>)) {
-    let mut changed = engine.volumes().drivers().watch();
+pub(crate) async fn watch_plugins(
+    engine: Engine,
+    report: impl Fn(Vec<String>, shoal_engine::LogPluginReport),
+) {
+    let (mut changed, mut logs) = (engine.volumes().drivers().watch(), engine.log_plugins());
     loop {
-        report(engine.volume_plugins().await);
-        let _ = time::timeout(PLUGIN_RESCAN, changed.changed()).await;
+        let names = engine.volume_plugins().await;
+        report(names, logs.borrow_and_update().clone());
+        tokio::select! {
+            _ = time::timeout(PLUGIN_RESCAN, changed.changed()) => {}
+            Ok(()) = logs.changed() => {}
+        }
     }
 }
 

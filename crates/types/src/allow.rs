@@ -242,8 +242,12 @@ impl FromStr for Allow {
             "sysctl" => Ok(Self::Sysctl(name)),
             "port" => Self::ports(value)
                 .ok_or_else(|| error("a port, a range such as 8000-8099, or auto")),
-            "log-driver" if LogDriver::NAMES.contains(&value) => Ok(Self::LogDriver(name)),
-            "log-driver" => Err(error("fluentd, gelf, journald or syslog")),
+            "log-driver" if LogDriver::NAMES.contains(&value) || LogDriver::names_plugin(value) => {
+                Ok(Self::LogDriver(name))
+            }
+            "log-driver" => Err(error(
+                "fluentd, gelf, journald, syslog or the name of a log plugin",
+            )),
             _ => Err(error(ANY)),
         }
     }

@@ -206,6 +206,8 @@ extensions! {
         265 => evicted_forks: std::collections::BTreeSet<String>;
         /// The running tasks that write to a host directory which was moved, removed or replaced.
         270 => tasks_with_replaced_paths: std::collections::BTreeSet<crate::TaskId>;
+        /// The log plugins that do not take a container's output, each with the cause.
+        344 => log_plugin_faults: BTreeMap<String, String>;
     }
 
     /// Extension fields of a [`Service`](crate::object::Service).

@@ -3,11 +3,13 @@
 mod fluentd;
 mod gelf;
 mod journald;
+mod plugin;
 mod syslog;
 
 use shoal_runtime::{LogLine, Stream};
 use shoal_types::spec::{LogAddress, LogDestination};
 
+pub(super) use self::plugin::Unfinished;
 use super::origin::Origin;
 
 /// An encoded batch of lines.
@@ -24,6 +26,7 @@ pub(super) fn load(
     origin: &Origin,
     hostname: &str,
     lines: &[LogLine],
+    unfinished: &mut Unfinished,
 ) -> Batch {
     let plain = |packets| Batch {
         packets,
@@ -32,6 +35,10 @@ pub(super) fn load(
     let each = |write: &dyn Fn(&LogLine) -> Vec<u8>| plain(lines.iter().map(write).collect());
     match destination {
         LogDestination::Journald => each(&|line| journald::entry(origin, line)),
+        LogDestination::Plugin(_) => {
+            let frame = |line| plugin::frame(&origin.id, line, unfinished);
+            plain(lines.iter().map(frame).collect())
+        }
         LogDestination::Syslog {
             to,
             facility,

@@ -15,7 +15,7 @@ use tokio::{
 };
 use tokio_rustls::{TlsConnector, rustls::pki_types::ServerName};
 
-use super::format::Batch;
+use super::{fifo::Fifo, format::Batch};
 
 /// The maximum size of a server's reply.
 const MAX_REPLY: usize = 4096;
@@ -24,6 +24,7 @@ pub(super) enum Connection {
     Udp(UdpSocket),
     Unixgram(UnixDatagram),
     Stream(Box<dyn Duplex>),
+    Plugin(Fifo),
 }
 
 pub(super) trait Duplex: AsyncRead + AsyncWrite + Send + Unpin {}
@@ -55,6 +56,7 @@ impl Connection {
         let stream = loop {
             match (&mut *self, load.packets.first()) {
                 (Self::Stream(stream), _) => break stream,
+                (Self::Plugin(fifo), _) => return fifo.send(load).await,
                 (_, None) => return Ok(()),
                 (Self::Udp(socket), Some(packet)) => socket.send(packet).await?,
                 (Self::Unixgram(socket), Some(packet)) => socket.send(packet).await?,

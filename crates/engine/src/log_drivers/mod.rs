@@ -1,12 +1,14 @@
-//! Forwards container output to log servers.
+//! Forwards container output to log servers and log plugins.
 //!
 //! The output is read from the node's log files. As a result, `logs` works with every driver, and containers never block on a
 //! server. Each container's position is saved, so lines written while the server or the daemon was down are sent later. If the
 //! daemon is killed, up to one second of lines is sent twice.
 
+mod fifo;
 mod format;
 mod link;
 mod origin;
+mod plugins;
 
 use std::{collections::BTreeMap, fs, io, path::PathBuf, sync::Arc, time::Duration};
 
@@ -18,7 +20,7 @@ use shoal_backoff::Backoff;
 use shoal_runtime::{LogError, LogLine, LogOptions, Runtime};
 use shoal_types::{
     ContainerId,
-    spec::{LogAddress, LogDestination, LogDriver},
+    spec::{LogAddress, LogDestination, LogDriver, names_driver},
     text::error_chain,
 };
 use tokio::{
@@ -28,8 +30,15 @@ use tokio::{
 use tokio_util::task::AbortOnDropHandle;
 use tracing::warn;
 
-pub use self::origin::LogSource;
-use self::{format::Batch, link::Connection, origin::Origin};
+pub(crate) use self::fifo::{LogPlugin, PIPES_IN_PLUGIN};
+use self::{
+    fifo::Fifo,
+    format::{Batch, Unfinished},
+    link::Connection,
+    origin::Origin,
+    plugins::LogPlugins,
+};
+pub use self::{origin::LogSource, plugins::LogPluginReport};
 use crate::json_file::{self, RecordError};
 
 const JOURNAL: &str = "/run/systemd/journal/socket";
@@ -88,6 +97,7 @@ struct Inner {
     hostname: String,
     dir: PathBuf,
     jobs: Mutex<BTreeMap<ContainerId, Job>>,
+    plugins: LogPlugins,
 }
 
 /// Runs a forwarding job for each container. Clones share the same jobs.
@@ -105,6 +115,7 @@ impl Forwarding {
                 hostname,
                 dir,
                 jobs: Mutex::default(),
+                plugins: LogPlugins::default(),
             }),
         };
         let entries = match fs::read_dir(&forwarding.inner.dir) {
@@ -143,6 +154,21 @@ impl Forwarding {
         self.inner.save(&id, &state)?;
         self.spawn_job(id, state, 0);
         Ok(())
+    }
+
+    pub(crate) fn plugins(&self) -> &LogPlugins {
+        &self.inner.plugins
+    }
+
+    /// Returns the name of a container that runs with the plugin `name`, or has output left for it.
+    pub(crate) fn user_of(&self, name: &str) -> Option<String> {
+        self.inner.jobs.lock().values().find_map(|job| {
+            let (state, is_done) = (
+                job.state.lock(),
+                matches!(*job.progress.borrow(), Progress::Done(_)),
+            );
+            (!is_done && names_driver(&state.driver.name, name)).then(|| state.origin.name.clone())
+        })
     }
 
     /// Stops forwarding the container's output.
@@ -227,6 +253,7 @@ impl Forwarding {
             control: control.subscribe(),
             progress,
             link: None,
+            unfinished: Unfinished::default(),
             saved: Instant::now(),
             warned_at: None,
         };
@@ -289,8 +316,15 @@ struct Forwarder {
     control: watch::Receiver<Control>,
     progress: watch::Sender<Progress>,
     link: Option<Connection>,
+    unfinished: Unfinished,
     saved: Instant,
     warned_at: Option<Instant>,
+}
+
+impl Drop for Forwarder {
+    fn drop(&mut self) {
+        self.inner.plugins.recover(&self.id);
+    }
 }
 
 impl Forwarder {
@@ -308,6 +342,10 @@ impl Forwarder {
                 warn!(container.id = %self.id, error, "failed to read the container's log for forwarding; retrying");
                 time::sleep(MAX_BACKOFF).await;
             }
+            // A plugin flushes what it holds for the container only when the pipe is released.
+            self.link
+                .take_if(|link| matches!(link, Connection::Plugin(_)));
+            self.unfinished = Unfinished::default();
             self.save(true);
             self.progress.send_replace(Progress::Done(done));
         }
@@ -351,20 +389,42 @@ impl Forwarder {
     /// Sends a batch, retrying until it succeeds.
     async fn deliver(&mut self, lines: &[LogLine]) {
         let origin = self.state.lock().origin.clone();
-        let mut load = format::load(&self.destination, &origin, &self.inner.hostname, lines);
+        let mut load = format::load(
+            &self.destination,
+            &origin,
+            &self.inner.hostname,
+            lines,
+            &mut self.unfinished,
+        );
         let mut backoff = Backoff::new(FIRST_BACKOFF, MAX_BACKOFF);
         loop {
             let sent = time::timeout(SEND_TIMEOUT, self.send(&mut load)).await;
-            let sent = sent.unwrap_or_else(|_late| Err(io::ErrorKind::TimedOut.into()));
-            let Err(error) = sent else { break };
-            self.link = None;
+            let error = match sent {
+                Ok(Ok(())) => break,
+                // A stalled plugin continues in the same pipe. With a new one, it would read the batch twice.
+                Err(_late) if matches!(self.link, Some(Connection::Plugin(_))) => {
+                    io::Error::other("it has stopped reading")
+                }
+                sent => {
+                    self.link = None;
+                    let error = sent.ok().and_then(Result::err);
+                    error.unwrap_or_else(|| io::ErrorKind::TimedOut.into())
+                }
+            };
+            if let LogDestination::Plugin(_) = self.destination {
+                let state = self.state.lock().clone();
+                self.inner.plugins.fail(self.id, &state, &error.to_string());
+            }
             self.progress.send_replace(Progress::Failing);
             if self.warned_at.is_none_or(|at| at.elapsed() > WARN_INTERVAL) {
                 self.warned_at = Some(Instant::now());
                 warn!(container.id = %self.id, container.name = origin.name, %error, "failed to reach the log server; logs are kept on this node until the server is reachable");
             }
-            time::sleep(backoff.next_delay()).await;
+            if self.link.is_none() {
+                time::sleep(backoff.next_delay()).await;
+            }
         }
+        self.inner.plugins.recover(&self.id);
         self.progress.send_replace(Progress::Busy);
     }
 
@@ -372,16 +432,21 @@ impl Forwarder {
         if let Some(link) = &mut self.link {
             return link.send(load).await;
         }
-        let to = match &self.destination {
-            LogDestination::Journald => &LogAddress::Unixgram(JOURNAL.into()),
+        let link = match &self.destination {
+            LogDestination::Plugin(name) => {
+                let plugin = self.inner.plugins.find(name);
+                let plugin = plugin.ok_or_else(|| io::Error::other("it is not enabled"))?;
+                let state = self.state.lock().clone();
+                Connection::Plugin(Fifo::open(plugin, &state).await?)
+            }
+            LogDestination::Journald => {
+                Connection::open(&LogAddress::Unixgram(JOURNAL.into())).await?
+            }
             LogDestination::Syslog { to, .. }
             | LogDestination::Gelf { to, .. }
-            | LogDestination::Fluentd { to, .. } => to,
+            | LogDestination::Fluentd { to, .. } => Connection::open(to).await?,
         };
-        self.link
-            .insert(Connection::open(to).await?)
-            .send(load)
-            .await
+        self.link.insert(link).send(load).await
     }
 
     fn save(&mut self, now: bool) {

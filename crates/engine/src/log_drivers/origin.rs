@@ -28,6 +28,17 @@ pub(crate) struct Origin {
     pub(crate) tag: String,
     /// The labels and environment variables that the driver's options select.
     pub(crate) chosen: BTreeMap<String, String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) details: Option<Details>,
+}
+
+/// What a plugin receives in addition, because it evaluates the options itself.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Details {
+    pub(crate) command: Vec<String>,
+    pub(crate) labels: BTreeMap<String, String>,
+    /// Only the variables that the options select. The others may be secrets, which must not be saved.
+    pub(crate) env: Vec<String>,
 }
 
 /// The properties of a container that log options can refer to.
@@ -81,8 +92,15 @@ impl LogSource<'_> {
             created: Timestamp::now(),
             tag: String::new(),
             chosen: BTreeMap::new(),
+            details: driver.plugin().map(|_| Details {
+                command: self.command.to_vec(),
+                labels: self.labels.clone(),
+                env: Vec::new(),
+            }),
         };
-        origin.tag = driver.tag(|part| origin.part(part, self.labels))?;
+        if origin.details.is_none() {
+            origin.tag = driver.tag(|part| origin.part(part, self.labels))?;
+        }
         // Add the labels and environment variables that the driver's options select.
         let variables = self.env.iter().filter_map(|pair| pair.split_once('='));
         let variables: BTreeMap<&str, &str> = variables.collect();
@@ -103,7 +121,15 @@ impl LogSource<'_> {
             };
             let chosen = all.into_iter().filter(|(key, _)| is_chosen(key));
             let chosen = chosen.map(|(key, value)| (key.to_owned(), value.to_owned()));
-            origin.chosen.extend(chosen);
+            match &mut origin.details {
+                Some(details) if option == "env" => {
+                    details.env = chosen
+                        .map(|(key, value)| format!("{key}={value}"))
+                        .collect();
+                }
+                Some(_) => {}
+                None => origin.chosen.extend(chosen),
+            }
         }
         Ok(origin)
     }
@@ -148,6 +174,7 @@ pub(super) mod tests {
             created: Timestamp::UNIX_EPOCH,
             tag: "0123456789ab".to_owned(),
             chosen: BTreeMap::new(),
+            details: None,
         }
     }
 

@@ -4,13 +4,17 @@ use std::path::PathBuf;
 
 use shoal_types::spec::{Bind, ContainerSpec, LogDriver, Resources, SeccompMode, Tmpfs};
 
-use super::{config::Mount, store::Installed};
+use super::{
+    config::{Kind, Mount},
+    store::Installed,
+};
 use crate::{
     blueprint::{
         Blueprint, DeviceAccess, DeviceMapping, Explicit, HostOptions, MountPoint, MountSource,
         NetworkMode, Share,
     },
     container::runtimes::OWN,
+    log_drivers::PIPES_IN_PLUGIN,
 };
 
 const PROPAGATIONS: [&str; 6] = [
@@ -21,7 +25,8 @@ const PROPAGATIONS: [&str; 6] = [
 pub(super) fn blueprint(installed: &Installed) -> Blueprint {
     let plugin = installed.get();
     let (config, settings) = (plugin.config, plugin.settings);
-    let mut spec = ContainerSpec::new(plugin.reference.as_str());
+    let takes_logs = config.kinds().contains(&Kind::Log);
+    let mut spec = ContainerSpec::new(plugin.name.as_str());
     spec.command = [config.entrypoint, settings.args].concat();
     spec.env = settings.env;
     spec.dir = config.work_dir;
@@ -33,6 +38,12 @@ pub(super) fn blueprint(installed: &Installed) -> Blueprint {
         installed.sockets.clone(),
         "/run/docker/plugins",
     )];
+    if takes_logs {
+        mounts.push(MountPoint {
+            read_only: true,
+            ..own_directory(installed.pipes.clone(), PIPES_IN_PLUGIN)
+        });
+    }
     if !config.propagated_mount.is_empty() {
         let source = installed.directory.join("propagated-mount");
         mounts.push(own_directory(source, &config.propagated_mount));

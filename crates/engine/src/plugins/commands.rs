@@ -1,21 +1,20 @@
-//! The `plugin` commands. Each runs to completion even if its client disconnects, except for the download of an installation.
+//! The commands that change an installed plugin. Each runs to completion even if its client disconnects.
 
-use std::{fs::DirBuilder, os::unix::fs::DirBuilderExt, path::PathBuf, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
-use shoal_image::{ProgressSink, RemotePlugin};
-use shoal_types::ContainerId;
-use tokio::task::AbortHandle;
+use shoal_types::spec::names_driver;
+use tokio::{sync::watch, task::AbortHandle};
 use tracing::warn;
 
 use super::{
-    config::{Config, Privilege},
+    config::Kind,
     process,
     store::{Installed, Plugin},
 };
 use crate::{
     engine::Engine,
     error::EngineError,
-    json_file::failed,
+    log_drivers::{LogPlugin, LogPluginReport},
     spawn::{blocking, to_completion},
 };
 
@@ -23,24 +22,12 @@ use crate::{
 pub enum PluginCommand {
     /// `None` selects the default timeout.
     Enable { timeout: Option<Duration> },
-    /// With `force`, volumes of the plugin may exist.
+    /// With `force`, volumes and containers may use the plugin.
     Disable { force: bool },
     /// With `force`, the plugin may also be enabled.
     Remove { force: bool },
     /// Applies `KEY=VALUE` settings, either all or none.
     Set(Vec<String>),
-}
-
-/// The directory of an unfinished installation, which is deleted on drop.
-struct Unfinished(Option<PathBuf>);
-
-impl Drop for Unfinished {
-    fn drop(&mut self) {
-        if let Some(directory) = self.0.take() {
-            // If this fails, the next start deletes the directory.
-            std::thread::spawn(move || shoal_runtime::remove_tree(&directory));
-        }
-    }
 }
 
 impl Engine {
@@ -56,61 +43,8 @@ impl Engine {
         Ok(self.inner.plugins.find(key)?.get())
     }
 
-    /// Installs a plugin as `name`, which includes a tag. The plugin is disabled.
-    pub async fn install_plugin(
-        &self,
-        name: String,
-        remote: &RemotePlugin,
-        granted: &[Privilege],
-        progress: &ProgressSink,
-    ) -> Result<(), EngineError> {
-        if self.is_in_memory() {
-            let text =
-                "cannot install plugins: this daemon runs tasks in memory only (--null-runtime)";
-            return Err(EngineError::Invalid(text.to_owned()));
-        }
-        self.inner.plugins.check_unused(&name)?;
-        let config = Config::parse(&remote.config).map_err(EngineError::invalid)?;
-        for Privilege { name, value, .. } in config.privileges() {
-            let covers = |given: &Privilege| {
-                given.name == name && value.iter().all(|item| given.value.contains(item))
-            };
-            if !granted.iter().any(covers) {
-                let text = format!("incorrect privileges: the plugin also needs {name} {value:?}");
-                return Err(EngineError::Invalid(text));
-            }
-        }
-        let id = ContainerId::generate(rand::random);
-        let directory = self.inner.plugins.directory_of(&id);
-        // Only root may enter the directory, because layers contain set-user-ID programs.
-        let created = crate::on_disk(|| {
-            DirBuilder::new()
-                .recursive(true)
-                .mode(0o700)
-                .create(&directory)
-        });
-        created
-            .map_err(failed("create", &directory))
-            .map_err(EngineError::failed)?;
-        let mut unfinished = Unfinished(Some(directory.clone()));
-        let lower = remote.unpack(&directory, progress).await;
-        let lower = lower.map_err(EngineError::failed)?;
-        let plugin = Plugin {
-            settings: config.default_settings(),
-            config,
-            enabled: false,
-            id,
-            name,
-            reference: remote.reference.to_string(),
-        };
-        let inner = self.inner.clone();
-        blocking(move || {
-            let added = inner.plugins.add(plugin, lower);
-            unfinished.0.take_if(|_| added.is_ok());
-            drop(unfinished);
-            added
-        })
-        .await
+    pub fn log_plugins(&self) -> watch::Receiver<LogPluginReport> {
+        self.inner.tools.forwarding.plugins().watch()
     }
 
     /// Executes a command, and returns the plugin as it is afterwards.
@@ -148,6 +82,9 @@ impl Engine {
             (PluginCommand::Set(_) | PluginCommand::Remove { force: false }, true) => {
                 conflict("is enabled; disable it first")
             }
+            (PluginCommand::Remove { .. }, _) if names_driver(&tools.log.name, name) => conflict(
+                "is the daemon's default log driver; change log-driver in its settings first",
+            ),
             (PluginCommand::Set(settings), false) => {
                 for text in &settings {
                     let applied = plugin.config.set(&mut plugin.settings, text);
@@ -200,23 +137,38 @@ impl Engine {
                     volume.name
                 )));
             }
+            if let Some(container) = self.inner.tools.forwarding.user_of(name) {
+                return Err(EngineError::Conflict(format!(
+                    "plugin {name} is in use by container {container}; with --force, its output waits until the plugin is enabled again"
+                )));
+            }
         }
         let mut plugin = installed.get();
         if std::mem::take(&mut plugin.enabled) {
             save(installed, plugin).await?;
         }
         self.volumes().drivers().unregister(name);
+        self.inner.tools.forwarding.plugins().unregister(name);
         if let Some(task) = task.take() {
             task.abort();
         }
         process::stop(&self.inner.tools, installed).await
     }
 
-    /// Offers a plugin as a volume driver, and keeps it running.
+    /// Offers a plugin as a driver, and keeps it running.
     fn supervise_plugin(&self, installed: &Arc<Installed>) -> AbortHandle {
-        self.volumes()
-            .drivers()
-            .register(process::driver(installed));
+        for kind in installed.get().config.kinds() {
+            let (driver, pipes) = (process::driver(installed), installed.pipes.clone());
+            match kind {
+                Kind::Volume => self.volumes().drivers().register(driver),
+                Kind::Log => self
+                    .inner
+                    .tools
+                    .forwarding
+                    .plugins()
+                    .register(LogPlugin { driver, pipes }),
+            }
+        }
         let task = process::supervise(self.inner.tools.clone(), installed.clone());
         self.inner.workers.lock().spawn(task)
     }
@@ -245,7 +197,7 @@ impl Engine {
 
 async fn save(installed: &Arc<Installed>, plugin: Plugin) -> Result<(), EngineError> {
     let installed = installed.clone();
-    blocking(move || installed.save(plugin))
+    blocking(move || installed.save(plugin, installed.lower()))
         .await
         .map_err(EngineError::failed)
 }

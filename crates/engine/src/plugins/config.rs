@@ -3,15 +3,34 @@
 
 use serde::{Deserialize, Serialize};
 
-const VOLUME_DRIVER: &str = "docker.volumedriver/1.0";
 /// The maximum length of one `KEY=VALUE` setting.
 const SETTING_LIMIT: usize = 32 << 10;
+
+/// The interfaces that the engine uses.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Kind {
+    Volume,
+    Log,
+}
+
+impl Kind {
+    /// The name in the handshake. In lowercase, it is the name in the configuration and in filters.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Volume => "VolumeDriver",
+            Self::Log => "LogDriver",
+        }
+    }
+}
 
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigError {
     #[error("malformed plugin configuration")]
     Parse(#[from] shoal_go_json::ReadError),
-    #[error("only volume plugins are supported, and this plugin implements {0:?}")]
+    #[error(
+        "only volume and log plugins are supported, and this plugin implements {0:?}. A network plugin would bypass the \
+         encryption and the isolation of forks, and the roles of tokens replace authorization plugins"
+    )]
     Kind(Vec<String>),
     #[error("invalid plugin configuration: {0}")]
     Invalid(&'static str),
@@ -120,7 +139,7 @@ impl Config {
     pub fn parse(json: &[u8]) -> Result<Self, ConfigError> {
         let config: Self = shoal_go_json::from_slice(json)?;
         let Interface { socket, types } = &config.interface;
-        if !types.iter().any(|kind| kind == VOLUME_DRIVER) {
+        if config.kinds().is_empty() {
             return Err(ConfigError::Kind(types.clone()));
         }
         let is_supported = |mount: &Mount| ["", "none", "bind", "tmpfs"].contains(&&*mount.r#type);
@@ -142,6 +161,15 @@ impl Config {
             return Ok(config);
         };
         Err(ConfigError::Invalid(problem))
+    }
+
+    pub fn kinds(&self) -> Vec<Kind> {
+        let mut kinds = vec![Kind::Volume, Kind::Log];
+        kinds.retain(|kind| {
+            let name = format!("docker.{}/1.0", kind.name().to_lowercase());
+            self.interface.types.contains(&name)
+        });
+        kinds
     }
 
     pub fn privileges(&self) -> Vec<Privilege> {
@@ -190,6 +218,31 @@ impl Config {
             env: self.env.iter().filter_map(variable).collect(),
             mounts: self.mounts.clone(),
         }
+    }
+
+    /// Returns this version's settings, with the values that the user has set for the `old` one, where those are still settable.
+    pub(super) fn inherited_settings(&self, old: &Self, settings: &Settings) -> Settings {
+        let (defaults, mut new) = (
+            old.assignments(&old.default_settings()),
+            self.default_settings(),
+        );
+        for text in old.assignments(settings) {
+            if !defaults.contains(&text) {
+                // The new version no longer has a setting that it refuses.
+                let _ = self.set(&mut new, &text);
+            }
+        }
+        new
+    }
+
+    /// Returns `settings` in the form that [`Self::set`] takes.
+    fn assignments(&self, settings: &Settings) -> Vec<String> {
+        let mounts = settings.mounts.iter().map(|own| (&own.name, &own.source));
+        let devices = settings.devices.iter().map(|own| (&own.name, &own.path));
+        let paths = (mounts.chain(devices))
+            .filter_map(|(name, path)| Some(format!("{name}={}", path.as_ref()?)));
+        let args = format!("{}={}", self.args.name, settings.args.join(" "));
+        paths.chain(settings.env.clone()).chain([args]).collect()
     }
 
     /// Applies `NAME=VALUE` or `NAME.FIELD=VALUE`. Errors omit the value, which may be a password.
@@ -275,15 +328,15 @@ mod tests {
 
     #[test]
     fn a_plugin_that_cannot_work_is_refused() {
-        let log = json!({"socket": "a.sock", "types": ["docker.logdriver/1.0"]});
+        let network = json!({"socket": "a.sock", "types": ["docker.networkdriver/1.0"]});
         assert!(matches!(
-            parse(&[("interface", log)]),
+            parse(&[("interface", network)]),
             Err(ConfigError::Kind(_))
         ));
         for change in [
             (
                 "interface",
-                json!({"socket": "../../shoal.sock", "types": [VOLUME_DRIVER]}),
+                json!({"socket": "../../shoal.sock", "types": ["docker.logdriver/1.0"]}),
             ),
             ("entrypoint", json!([])),
             ("mounts", json!([{"type": "proc", "destination": "/proc"}])),
@@ -294,6 +347,22 @@ mod tests {
         ] {
             assert!(matches!(parse(&[change]), Err(ConfigError::Invalid(_))));
         }
+    }
+
+    #[test]
+    fn an_upgrade_keeps_what_the_user_has_set_and_takes_the_other_defaults() {
+        let old = parse(&[]).unwrap();
+        let mut settings = old.default_settings();
+        for text in ["DEBUG=1", "state=/srv"] {
+            old.set(&mut settings, text).unwrap();
+        }
+
+        let env = json!([{"name": "DEBUG", "value": "0", "settable": ["value"]}, {"name": "FIXED", "value": "2", "settable": ["value"]}]);
+        let settings = parse(&[("env", env)])
+            .unwrap()
+            .inherited_settings(&old, &settings);
+        assert_eq!(settings.env, ["FIXED=2", "DEBUG=1"]);
+        assert_eq!(settings.mounts[0].source.as_deref(), Some("/srv"));
     }
 
     #[test]

@@ -8,7 +8,7 @@ use shoal_runtime::{Keep, LogLine, LogOptions, Phase, Signal};
 use tokio::time::{self, Instant};
 use tracing::warn;
 
-use super::{blueprint::blueprint, store::Installed};
+use super::{blueprint::blueprint, config::Kind, store::Installed};
 use crate::{
     container::{
         make::{
@@ -57,9 +57,14 @@ pub(super) async fn start(
     }
     loop {
         let driver = driver(plugin);
-        let problem = match blocking(move || driver.activate()).await {
-            Ok(true) => return Ok(()),
-            Ok(false) => "it is not a volume driver".to_owned(),
+        let problem = match blocking(move || driver.implements()).await {
+            Ok(names) => {
+                let mut kinds = plugin.get().config.kinds().into_iter().map(Kind::name);
+                match kinds.find(|kind| names.iter().all(|name| name != kind)) {
+                    Some(kind) => format!("it does not implement {kind}"),
+                    None => return Ok(()),
+                }
+            }
             Err(_) if !is_running(tools, plugin).await? => "it exited".to_owned(),
             Err(_) if Instant::now() < deadline => {
                 time::sleep(POLL_INTERVAL).await;
@@ -92,7 +97,7 @@ async fn create(tools: &Tools, plugin: &Installed) -> Result<(), EngineError> {
     let node = tools.node_context(&blueprint).await?;
     let image = ImageDefaults {
         layers_dir: plugin.directory.clone(),
-        lower: plugin.lower.clone(),
+        lower: plugin.lower(),
         ..ImageDefaults::default()
     };
     let context = RunContext::default();

@@ -8,7 +8,11 @@ use std::{fs, path::PathBuf, sync::Arc};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use shoal_image::Reference;
-use shoal_types::{ContainerId, text::error_chain};
+use shoal_types::{
+    ContainerId,
+    spec::{LogDriver, LogDriverError},
+    text::error_chain,
+};
 use tokio::task::AbortHandle;
 use tracing::warn;
 
@@ -48,25 +52,45 @@ pub(super) struct Installed {
     pub(super) directory: PathBuf,
     /// The host's side of the plugin's `/run/docker/plugins`.
     pub(super) sockets: PathBuf,
-    /// The layers in `directory`, top layer first.
-    pub(super) lower: Vec<String>,
-    current: Mutex<Plugin>,
+    /// The host's side of a log plugin's `/run/docker/logging`.
+    pub(super) pipes: PathBuf,
+    current: Mutex<Record>,
     /// Held while the plugin is changed, started or stopped. It holds the task that restarts the plugin.
-    pub(super) control: tokio::sync::Mutex<Option<AbortHandle>>,
+    pub(super) control: Arc<tokio::sync::Mutex<Option<AbortHandle>>>,
 }
 
 impl Installed {
     pub(super) fn get(&self) -> Plugin {
-        self.current.lock().clone()
+        self.current.lock().plugin.clone()
+    }
+
+    /// Returns the layers in `directory`, top layer first.
+    pub(super) fn lower(&self) -> Vec<String> {
+        self.current.lock().lower.clone()
     }
 
     /// Replaces the record. Blocks.
-    pub(super) fn save(&self, plugin: Plugin) -> Result<(), RecordError> {
-        let lower = self.lower.clone();
+    pub(super) fn save(&self, plugin: Plugin, lower: Vec<String>) -> Result<(), RecordError> {
         let record = Record { plugin, lower };
         json_file::write_durably(&self.directory.join(RECORD), &record)?;
-        *self.current.lock() = record.plugin;
+        *self.current.lock() = record;
         Ok(())
+    }
+
+    /// Deletes the layers of other versions, whose names start with a digit. Blocks.
+    pub(super) fn remove_unused_layers(&self) {
+        let lower = self.lower();
+        for entry in fs::read_dir(&self.directory)
+            .into_iter()
+            .flatten()
+            .flatten()
+        {
+            let name = entry.file_name().to_string_lossy().into_owned();
+            if name.starts_with(|c: char| c.is_ascii_digit()) && !lower.contains(&name) {
+                // If this fails, the next upgrade tries again.
+                drop(shoal_runtime::remove_tree(&entry.path()));
+            }
+        }
     }
 }
 
@@ -111,9 +135,11 @@ impl Plugins {
             name: plugin.name.clone(),
             directory: self.directory_of(&plugin.id),
             sockets: self.volatile.join(format!("plugin-{}", plugin.id.short())),
-            lower,
-            current: Mutex::new(plugin),
-            control: tokio::sync::Mutex::default(),
+            pipes: self
+                .volatile
+                .join(format!("plugin-{}-logs", plugin.id.short())),
+            current: Mutex::new(Record { plugin, lower }),
+            control: Arc::default(),
         })
     }
 
@@ -123,6 +149,11 @@ impl Plugins {
 
     pub(super) fn all(&self) -> Vec<Arc<Installed>> {
         self.installed.lock().clone()
+    }
+
+    /// Fails if `driver` is a plugin that is not installed.
+    pub(crate) fn check_log_driver(&self, driver: &LogDriver) -> Result<(), LogDriverError> {
+        driver.check_plugin(self.all().iter().map(|own| own.name.as_str()))
     }
 
     /// Whether `id` is the container of an installed plugin, even if the plugin's record is damaged.
@@ -155,9 +186,9 @@ impl Plugins {
     pub(super) fn add(&self, plugin: Plugin, lower: Vec<String>) -> Result<(), EngineError> {
         let mut all = self.installed.lock();
         check_unused(&all, &plugin.name)?;
-        let installed = self.entry(plugin.clone(), lower);
-        let saved =
-            json_file::sync_parent(&installed.directory).and_then(|()| installed.save(plugin));
+        let installed = self.entry(plugin.clone(), lower.clone());
+        let saved = json_file::sync_parent(&installed.directory)
+            .and_then(|()| installed.save(plugin, lower));
         saved.map_err(EngineError::failed)?;
         all.push(installed);
         Ok(())
@@ -169,8 +200,9 @@ impl Plugins {
         json_file::remove(&record)?;
         self.installed.lock().retain(|other| other.id != plugin.id);
         json_file::sync_parent(&record)?;
-        // The directory exists only if the plugin has run since the host booted.
+        // The directories exist only if the plugin has run since the host booted.
         let _ = shoal_runtime::remove_tree(&plugin.sockets);
+        let _ = shoal_runtime::remove_tree(&plugin.pipes);
         shoal_runtime::remove_tree(&plugin.directory)
             .map_err(json_file::failed("remove", &plugin.directory))
     }

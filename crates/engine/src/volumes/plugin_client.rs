@@ -1,4 +1,4 @@
-//! A blocking client for Docker's volume plugin protocol: JSON over HTTP, with one connection for each call.
+//! A blocking client for Docker's plugin protocol: JSON over HTTP, with one connection for each call.
 
 use std::{
     collections::BTreeMap,
@@ -74,7 +74,7 @@ pub(crate) enum Address {
     Managed(PathBuf, ContainerId),
 }
 
-/// A volume plugin.
+/// A plugin.
 #[derive(Debug, Clone)]
 pub(crate) struct Driver {
     pub(crate) name: String,
@@ -102,15 +102,31 @@ pub(super) struct Description {
 impl Driver {
     /// Performs the handshake, and returns whether the plugin is a volume driver.
     pub(crate) fn activate(&self) -> Result<bool, PluginError> {
+        Ok(self.implements()?.iter().any(|kind| kind == "VolumeDriver"))
+    }
+
+    /// Performs the handshake, and returns the plugin's interfaces.
+    pub(crate) fn implements(&self) -> Result<Vec<String>, PluginError> {
         #[derive(Deserialize)]
         struct Manifest {
             implements: Vec<String>,
         }
         let manifest: Manifest = self.call("Plugin.Activate", &json!({}), QUERY_TIMEOUT)?;
-        Ok(manifest
-            .implements
-            .iter()
-            .any(|kind| kind == "VolumeDriver"))
+        Ok(manifest.implements)
+    }
+
+    /// Sends a call of the log protocol, which has no result. The error does not name the plugin.
+    pub(crate) fn notify(&self, call: &'static str, request: &Value) -> io::Result<()> {
+        match self.send(call, request, QUERY_TIMEOUT) {
+            Ok(_) => Ok(()),
+            Err(PluginError::NoAnswer { source, .. }) => {
+                Err(io::Error::other(format!("it did not answer: {source}")))
+            }
+            Err(PluginError::Refused { message, .. }) => Err(io::Error::other(format!(
+                "it refused the container: {message}"
+            ))),
+            Err(error) => Err(io::Error::other(error)),
+        }
     }
 
     /// Returns whether all nodes see the same volumes. The call is optional, so any failure means `false`.

@@ -25,7 +25,8 @@ pub use endpoint::RegistryConfig;
 pub use error::{ConnectionError, RegistryConfigError, RegistryError, ResolveError};
 pub use manifest::ManifestError;
 pub(crate) use manifest::{
-    IndexEntry, MANIFEST_MAX, Manifest, OCI_CONFIG, OCI_INDEX, OCI_MANIFEST, build, choose, links,
+    DOCKER_MANIFEST, IndexEntry, MANIFEST_MAX, Manifest, OCI_CONFIG, OCI_INDEX, OCI_MANIFEST,
+    build, choose, links,
 };
 pub use search::FoundRepository;
 pub(crate) use session::{Found, Resolved, Session};

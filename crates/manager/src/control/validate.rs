@@ -39,6 +39,7 @@ pub(crate) fn service(state: &State, id: Option<ServiceId>, spec: &ServiceSpec) 
     mode(spec.mode)?;
     constraints(state, id, spec)?;
     container(&spec.task.container)?;
+    log_plugin(state, id, spec)?;
     crate::projects::stacks::sealing::check_service(state, spec)?;
     crate::projects::stacks::check_separation(state, spec)?;
     crate::projects::deployments::data::check_aliases(state, spec)?;
@@ -51,6 +52,27 @@ pub(crate) fn service(state: &State, id: Option<ServiceId>, spec: &ServiceSpec) 
     autoscale::validate(state, spec)?;
     super::protect::validate(state, id, spec)?;
     routes::validate(state, id, spec)
+}
+
+/// Any unknown name could be a plugin, so a misspelled driver would otherwise leave the tasks pending.
+fn log_plugin(state: &State, id: Option<ServiceId>, spec: &ServiceSpec) -> Checked {
+    let stored = id.and_then(|id| state.service(&id)?.spec.task.log_driver.as_ref());
+    let is_new =
+        |driver: &&shoal_types::spec::LogDriver| stored.is_none_or(|own| own.name != driver.name);
+    let Some(driver) = spec.task.log_driver.as_ref().filter(is_new) else {
+        return Ok(());
+    };
+
+    let plugins = state.nodes().flat_map(|node| &node.description.plugins);
+    let names = plugins.filter(|(kind, _)| kind == "Log");
+    driver
+        .check_plugin(names.map(|(_, name)| name.as_str()))
+        .map_err(|error| {
+            let message = format!(
+                "{error} on any node. If it is a plugin, run \"shoal plugin install\" on the nodes"
+            );
+            ControlError::invalid("TaskTemplate.LogDriver.Name", message)
+        })
 }
 
 /// Constraints that the service already has are accepted, so that a service from an older release can still be updated.

@@ -1,7 +1,7 @@
-//! The problems of the nodes' hosts: their firewalls and their own networks.
+//! The problems of the nodes' hosts: their firewalls, their own networks and their log plugins.
 
 use shoal_types::{
-    object::Node,
+    object::{Node, NodeState},
     spec::{Ipv4Net, NetworkSpec},
 };
 
@@ -22,6 +22,25 @@ pub(super) fn check(findings: &mut Findings<'_>, node: &Node) {
             .delay(BRIEFLY);
     }
     check_overlap(findings, node);
+
+    let faults = &node.description.extensions.log_plugin_faults;
+    if let Some((plugin, cause)) = faults
+        .first_key_value()
+        .filter(|_| node.status.state != NodeState::Down)
+    {
+        let message = format!(
+            "its log plugin {plugin} does not take the output of {cause}. The output waits in the node's log files until those rotate"
+        );
+        let name = node_name(findings.state, node);
+        findings
+            .add(
+                ProblemKind::LogPluginFailing,
+                &name,
+                &message,
+                "shoal plugin ls".to_owned(),
+            )
+            .delay(BRIEFLY);
+    }
 }
 
 fn check_overlap(findings: &mut Findings<'_>, node: &Node) {

@@ -73,6 +73,7 @@ kinds! {
     SubnetOverlap: "subnet_overlap", "network", critical false;
     BackupTargetShared: "backup_target_shared", "backup", critical false;
     ProgramMissing: "program_missing", "node", critical false;
+    LogPluginFailing: "log_plugin_failing", "node", critical false;
     BackupShrunk: "backup_shrunk", "backup", critical false;
     BackupOverdue: "backup_overdue", "backup", critical false;
     BackupMaintenanceFailing: "backup_maintenance_failing", "backup", critical false;

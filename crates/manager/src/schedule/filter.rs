@@ -27,7 +27,8 @@ pub(crate) struct Request {
     devices: Vec<String>,
     ports: Vec<(Protocol, u16)>,
     networks: Vec<NetworkId>,
-    volume_plugins: Vec<String>,
+    /// The kind and the name of each plugin.
+    plugins: Vec<(&'static str, String)>,
     /// 0: no limit.
     max_replicas: u64,
     pub(crate) spread: Vec<String>,
@@ -63,7 +64,9 @@ impl Request {
     pub(crate) fn of(task: &Task) -> Self {
         let placement = &task.spec.placement;
         let mounts = task.spec.container.mounts.iter();
-        let plugins = mounts.filter_map(|mount| mount.kind.plugin());
+        let plugins = mounts.filter_map(|mount| Some(("Volume", mount.kind.plugin()?)));
+        let logs =
+            (task.spec.log_driver.iter()).filter_map(|driver| Some(("Log", driver.plugin()?)));
         Self {
             service: task.service,
             spec_version: task.spec_version,
@@ -74,7 +77,10 @@ impl Request {
             devices: cdi_devices(&task.spec).map(str::to_owned).collect(),
             ports: host_ports(&task.endpoint.ports),
             networks: task.attachments.iter().map(|a| a.network).collect(),
-            volume_plugins: plugins.map(str::to_owned).collect(),
+            plugins: plugins
+                .chain(logs)
+                .map(|(kind, name)| (kind, name.to_owned()))
+                .collect(),
             max_replicas: placement.max_replicas_per_node,
             spread: placement.spread.clone(),
         }
@@ -120,9 +126,9 @@ impl Request {
                     && info.claim_generic(&self.reservations.generic).is_some()
             }
             Filter::Plugin => self
-                .volume_plugins
+                .plugins
                 .iter()
-                .all(|name| has_volume_plugin(node, name)),
+                .all(|(kind, name)| has_plugin(node, kind, name)),
             Filter::Constraints => self.meets_constraints(node),
             Filter::Platform => self.has_platform(node),
             Filter::Devices => self.has_devices(node),
@@ -136,9 +142,9 @@ impl Request {
     }
 }
 
-fn has_volume_plugin(node: &Node, requested: &str) -> bool {
+fn has_plugin(node: &Node, wanted: &str, requested: &str) -> bool {
     let mut plugins = node.description.plugins.iter();
-    plugins.any(|(kind, name)| kind == "Volume" && names_driver(requested, name))
+    plugins.any(|(kind, name)| kind == wanted && names_driver(requested, name))
 }
 
 /// Explains why no node may run the task, as in `insufficient resources on 1 node; …`. The filter
@@ -189,12 +195,9 @@ pub(crate) fn unmet<'a>(
             unmet.push(format!("the CDI device {name}"));
         }
     }
-    for name in &request.volume_plugins {
-        if !nodes
-            .clone()
-            .any(|info| has_volume_plugin(&info.node, name))
-        {
-            unmet.push(format!("the volume plugin {name}"));
+    for (kind, name) in &request.plugins {
+        if !nodes.clone().any(|info| has_plugin(&info.node, kind, name)) {
+            unmet.push(format!("the {} plugin {name}", kind.to_lowercase()));
         }
     }
     let most = |of: fn(&NodeResources) -> u64| {
@@ -297,10 +300,10 @@ mod tests {
             .map(|(kind, name)| (kind.into(), name.into()))
             .into();
         for name in ["rclone", "rclone:latest", "ceph:v2"] {
-            assert!(has_volume_plugin(&node, name), "{name}");
+            assert!(has_plugin(&node, "Volume", name), "{name}");
         }
         for name in ["rc", "rclone:v2", "ceph", "sshfs"] {
-            assert!(!has_volume_plugin(&node, name), "{name}");
+            assert!(!has_plugin(&node, "Volume", name), "{name}");
         }
     }
 

@@ -5,6 +5,7 @@ mod alerts_slow;
 mod doctor;
 mod doctor_containers_slow;
 mod log_drivers;
+mod log_plugins_slow;
 mod logs;
 mod metrics;
 mod problems;

@@ -34,6 +34,25 @@ impl Client {
         call.query("name", name).json(&granted).lines()
     }
 
+    /// Attach an archive of `config.json` and `rootfs` with [`Call::tar`].
+    pub fn create_plugin(&self, name: &str) -> Call<()> {
+        self.post(&["plugins", "create"]).query("name", name)
+    }
+
+    pub fn push_plugin(&self, plugin: &str) -> Call<JsonStream<wire::Progress>> {
+        self.post(&["plugins", plugin, "push"]).lines()
+    }
+
+    pub fn upgrade_plugin(
+        &self,
+        plugin: &str,
+        remote: &str,
+        granted: &[wire::PluginPrivilege],
+    ) -> Call<JsonStream<wire::Progress>> {
+        let call = self.post(&["plugins", plugin, "upgrade"]);
+        call.query("remote", remote).json(&granted).lines()
+    }
+
     /// A `timeout` of 0 seconds selects the daemon's default.
     pub fn enable_plugin(&self, plugin: &str, timeout: u32) -> Call<()> {
         self.post(&["plugins", plugin, "enable"])

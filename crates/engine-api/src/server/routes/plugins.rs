@@ -1,8 +1,8 @@
-//! Installed volume plugins of the node.
+//! Installed plugins of the node.
 
 use std::time::Duration;
 
-use axum::{extract::Path, response::Response};
+use axum::{body::Body, extract::Path, response::Response};
 use http::{HeaderMap, HeaderValue, StatusCode};
 use shoal_engine::{
     EngineError,
@@ -10,11 +10,12 @@ use shoal_engine::{
     plugins::{Config, Plugin, PluginCommand, Privilege},
 };
 use shoal_types::text::error_chain;
+use tokio::time;
 
-use super::images::transfer::credentials;
+use super::images::transfer::{credentials, push_error};
 use crate::server::{
     backend::Backend,
-    body::Json,
+    body::{Json, reader},
     engine_errors::pull_error,
     error::{ApiError, ApiResult},
     progress::progress,
@@ -24,13 +25,15 @@ use crate::server::{
 
 /// The longest time in seconds that `enable` may wait for a plugin.
 const TIMEOUT_LIMIT: u64 = 3600;
+const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(crate) async fn list(backend: Backend, query: Query) -> ApiResult<Json<Vec<Plugin>>> {
     let filters = query.filters(&["capability", "enabled"])?;
     let enabled = filters.flag("enabled")?;
     let mut plugins = backend.engine.plugins();
     plugins.retain(|plugin| {
-        filters.exact("capability", "volumedriver")
+        let mut kinds = plugin.config.kinds().into_iter();
+        kinds.any(|kind| filters.exact("capability", &kind.name().to_lowercase()))
             && enabled.is_none_or(|wanted| wanted == plugin.enabled)
     });
     Ok(Json(plugins))
@@ -101,6 +104,64 @@ pub(crate) async fn pull(
     Ok(response)
 }
 
+/// Installs a plugin from an archive of `config.json` and `rootfs`.
+pub(crate) async fn create(backend: Backend, query: Query, body: Body) -> ApiResult<StatusCode> {
+    let name = local_name(query.text("name"), "")?;
+    backend
+        .engine
+        .create_plugin(name.clone(), reader(body))
+        .await?;
+    note(&backend, "create", &backend.engine.plugin(&name)?);
+    Ok(StatusCode::NO_CONTENT)
+}
+
+/// Replaces the files of a disabled plugin. The body lists the privileges that the user has granted.
+pub(crate) async fn upgrade(
+    backend: Backend,
+    Path(name): Path<String>,
+    query: Query,
+    headers: HeaderMap,
+    Json(granted): Json<Option<Vec<Privilege>>>,
+) -> ApiResult<Response> {
+    let plugin = backend
+        .engine
+        .plugin(&name)
+        .map_err(|error| about(&name, error))?;
+    let remote = find(&backend, &query, &headers).await?;
+    let (sink, lines) = progress();
+    let work = async move {
+        let (id, granted) = (plugin.id.as_str(), granted.unwrap_or_default());
+        backend
+            .engine
+            .upgrade_plugin(id, &remote, &granted, &sink)
+            .await?;
+        note(&backend, "upgrade", &plugin);
+        Ok(Vec::new())
+    };
+    stream::with_progress(lines, work).await
+}
+
+pub(crate) async fn push(
+    backend: Backend,
+    Path(name): Path<String>,
+    headers: HeaderMap,
+) -> ApiResult<Response> {
+    let plugin = backend
+        .engine
+        .plugin(&name)
+        .map_err(|error| about(&name, error))?;
+    let (sink, lines) = progress();
+    let work = async move {
+        let pushed = backend
+            .engine
+            .push_plugin(plugin.id.as_str(), credentials(&headers), sink);
+        pushed.await?.map_err(|error| push_error(&error))?;
+        note(&backend, "push", &plugin);
+        Ok(Vec::new())
+    };
+    stream::with_progress(lines, work).await
+}
+
 /// Returns the name of a new plugin: its alias or else its remote name, with a tag and without a digest.
 fn local_name(alias: &str, remote: &str) -> ApiResult<String> {
     let parsed = Reference::parse(if alias.is_empty() { remote } else { alias });
@@ -111,10 +172,11 @@ fn local_name(alias: &str, remote: &str) -> ApiResult<String> {
         ));
     }
     let name = parsed.familiar_name();
-    if name == shoal_types::spec::LOCAL_DRIVER {
-        return Err(ApiError::bad_request(
-            "local is the built-in volume driver: choose another name with --alias",
-        ));
+    // The built-in volume driver has the name of a log driver too.
+    if shoal_types::spec::LogDriver::NAMES.contains(&name.as_str()) {
+        return Err(ApiError::bad_request(format!(
+            "{name} is a built-in driver: choose another name with --alias"
+        )));
     }
     Ok(format!("{name}:{}", parsed.tag().unwrap_or("latest")))
 }
@@ -132,7 +194,29 @@ pub(crate) async fn enable(
             return Err(ApiError::bad_request(message));
         }
     };
-    change(&backend, &name, "enable", PluginCommand::Enable { timeout }).await
+    change(&backend, &name, "enable", PluginCommand::Enable { timeout }).await?;
+    // After the timeout, the plugin is enabled all the same.
+    let _ = time::timeout(REPORT_TIMEOUT, until_reported(&backend, &name)).await;
+    Ok(())
+}
+
+/// Waits until this manager's state has the plugin, because the next command may create a service that needs it.
+async fn until_reported(backend: &Backend, name: &str) -> Option<()> {
+    let (node, control) = (backend.managed_swarm().ok()?.node, backend.manager().ok()?);
+    let name = backend.engine.plugin(name).ok()?.name;
+    loop {
+        let state = control.local_state();
+        if state
+            .node(&node)?
+            .description
+            .plugins
+            .iter()
+            .any(|(_, own)| *own == name)
+        {
+            return Some(());
+        }
+        time::sleep(Duration::from_millis(10)).await;
+    }
 }
 
 pub(crate) async fn disable(
@@ -170,12 +254,19 @@ async fn change(
     command: PluginCommand,
 ) -> ApiResult<()> {
     let changed = backend.engine.change_plugin(name, command).await;
-    let plugin = changed.map_err(|error| about(name, error))?;
+    note(
+        backend,
+        action,
+        &changed.map_err(|error| about(name, error))?,
+    );
+    Ok(())
+}
+
+fn note(backend: &Backend, action: &str, plugin: &Plugin) {
     backend.journal.note(
         "plugin",
         action,
         plugin.id.as_str(),
         [("name", plugin.name.as_str())],
     );
-    Ok(())
 }

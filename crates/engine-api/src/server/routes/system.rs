@@ -142,6 +142,8 @@ pub(crate) async fn info(backend: Backend) -> ApiResult<Json<wire::Info>> {
     let (running, paused) = (count(Status::Running), count(Status::Paused));
     let total = containers.len() as u64;
     let mut described = describe(node);
+    let log_plugins = backend.engine.log_plugins().borrow().enabled.clone();
+    described.plugins.log.extend(log_plugins);
     if described.debug {
         described.n_fd = std::fs::read_dir("/proc/self/fd").map_or(0, Iterator::count) as u64;
         let runtime = tokio::runtime::Handle::current();

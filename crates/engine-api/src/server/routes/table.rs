@@ -143,14 +143,14 @@ pub(in crate::server) fn routes() -> Vec<Route> {
         GET    "/plugins"                         Node,        Admin   => plugins::list;
         GET    "/plugins/privileges"              Node,        Admin   => plugins::privileges;
         POST   "/plugins/pull"                    Node,        Admin   => plugins::pull;
-        POST   "/plugins/create"                  Node,        Admin   => unsupported("creating plugins");
+        POST   "/plugins/create"                  Node,        Admin   => plugins::create;
         DELETE "/plugins/{*name}"                 Node,        Admin   => plugins::remove;
         GET    "/plugins/{*name}/json"            Node,        Admin   => plugins::inspect;
         POST   "/plugins/{*name}/enable"          Node,        Admin   => plugins::enable;
         POST   "/plugins/{*name}/disable"         Node,        Admin   => plugins::disable;
         POST   "/plugins/{*name}/set"             Node,        Admin   => plugins::set;
-        POST   "/plugins/{*name}/push"            Node,        Admin   => unsupported("pushing plugins");
-        POST   "/plugins/{*name}/upgrade"         Node,        Admin   => unsupported("upgrading plugins");
+        POST   "/plugins/{*name}/push"            Node,        Admin   => plugins::push;
+        POST   "/plugins/{*name}/upgrade"         Node,        Admin   => plugins::upgrade;
 
         POST   "/swarm/init"        Node,                      Admin            => swarm::init;
         POST   "/swarm/join"        Node,                      Admin            => swarm::join;

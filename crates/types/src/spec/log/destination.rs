@@ -9,6 +9,8 @@ use super::{LogDriver, LogDriverError};
 pub enum Destination {
     /// The journal of systemd on the node.
     Journald,
+    /// The installed plugin with this name.
+    Plugin(String),
     Syslog {
         to: Address,
         facility: u8,

@@ -6,16 +6,28 @@ mod tag;
 use std::collections::BTreeMap;
 
 pub use destination::{Address, Destination, Host, Packing, SyslogFormat, Tls};
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, Serializer};
 pub use tag::TagPart;
 
-use crate::units::{self, Base, SizeError};
+use crate::{
+    format::{self, FeatureLevel},
+    units::{self, Base, SizeError},
+};
 
 /// A log driver's name and options. An empty name selects the node's default driver.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LogDriver {
+    #[serde(serialize_with = "guarded")]
     pub name: String,
     pub options: BTreeMap<String, String>,
+}
+
+/// A leader of the previous release would start the tasks on nodes that lack the plugin.
+fn guarded<S: Serializer>(name: &str, serializer: S) -> Result<S::Ok, S::Error> {
+    if LogDriver::names_plugin(name) {
+        format::require_level(FeatureLevel::GUARDS);
+    }
+    serializer.serialize_str(name)
 }
 
 /// The local retention that a [`LogDriver`] requests. Settings that it does not specify are `None`.
@@ -65,6 +77,38 @@ impl LogDriver {
         Self::NONE,
         "syslog",
     ];
+
+    /// The drivers that are built into Docker, but not into Shoal. No plugin has these names.
+    const MISSING: [&'static str; 5] = ["awslogs", "etwlogs", "gcplogs", "logentries", "splunk"];
+
+    /// Returns whether `name` can only be the name of an installed plugin.
+    pub fn names_plugin(name: &str) -> bool {
+        let is_allowed = |c: char| c.is_ascii_alphanumeric() || "._-/:".contains(c);
+        (1..=255).contains(&name.len())
+            && name.chars().all(is_allowed)
+            && !Self::NAMES.contains(&name)
+            && !Self::MISSING.contains(&name)
+    }
+
+    /// Returns the name of the plugin that the node must have.
+    pub fn plugin(&self) -> Option<&str> {
+        Self::names_plugin(&self.name).then_some(&self.name)
+    }
+
+    /// Fails if the driver is a plugin, and none of the `installed` ones.
+    pub fn check_plugin<'a>(
+        &self,
+        mut installed: impl Iterator<Item = &'a str>,
+    ) -> Result<(), LogDriverError> {
+        match self.plugin() {
+            Some(name) if !installed.any(|own| super::names_driver(name, own)) => {
+                Err(LogDriverError::Driver {
+                    name: name.to_owned(),
+                })
+            }
+            _ => Ok(()),
+        }
+    }
 
     /// Options of Docker's `json-file` that are accepted and ignored. They select extra attributes
     /// for each line.
@@ -144,6 +188,8 @@ impl LogDriver {
                 self.tag(|_part| String::new())?;
                 found.map(Some)
             }
+            // Only the plugin knows its options.
+            None if self.plugin().is_some() => Ok(Some(Destination::Plugin(self.name.clone()))),
             None if self.name.is_empty() || Self::NAMES.contains(&&*self.name) => Ok(None),
             None => Err(LogDriverError::Driver {
                 name: self.name.clone(),
@@ -312,6 +358,23 @@ mod tests {
             driver("json-file", &[("max-size", "9m"), ("max-file", "2")])
         );
         assert_eq!(on(driver("local", &[])), driver("local", &[]));
+    }
+
+    #[test]
+    fn a_plugin_takes_any_option_but_must_be_installed() {
+        let options = [("loki-url", "http://a"), ("max-size", "any")];
+        assert_eq!(
+            keeping("loki", &options),
+            Ok(files(Some(20_000_000), Some(5)))
+        );
+        assert!(keeping("loki; x", &[]).is_err());
+
+        let driver = LogDriver {
+            name: "loki".to_owned(),
+            ..LogDriver::default()
+        };
+        assert!(driver.check_plugin(["loki:latest"].into_iter()).is_ok());
+        assert!(driver.check_plugin(["loki:2"].into_iter()).is_err());
     }
 
     #[test]

@@ -56,6 +56,11 @@ pub(crate) async fn create(
     check_platform(&engine, &config.image, query.text("platform"))?;
     let warnings = convert::warnings(&more.host_config);
     let mut new = convert::new_container(query.text("name"), config, more)?;
+    if let Some(driver) = &new.log {
+        let plugins = engine.log_plugins().borrow().enabled.clone();
+        let checked = driver.check_plugin(plugins.iter().map(String::as_str));
+        checked.map_err(|error| convert::SpecError::log_driver("HostConfig.LogConfig", &error))?;
+    }
     if let NetworkChoice::Own(endpoints) = &mut new.network {
         for endpoint in endpoints {
             match locate(&backend, endpoint).await {

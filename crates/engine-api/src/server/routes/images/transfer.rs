@@ -373,7 +373,7 @@ fn foreign_pull_error(error: &image::PullError) -> ApiError {
     ApiError::new(status, error_chain(error))
 }
 
-fn push_error(error: &PushError) -> ApiError {
+pub(crate) fn push_error(error: &PushError) -> ApiError {
     let status = match error {
         PushError::Reference(_) | PushError::Digest => StatusCode::BAD_REQUEST,
         PushError::NoTag(_) | PushError::Lookup(_) => StatusCode::NOT_FOUND,

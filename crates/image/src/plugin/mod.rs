@@ -1,6 +1,9 @@
 //! Pulls Docker plugins. A plugin has an image's manifest with another kind of configuration. Its layers are unpacked into a
 //! directory of the caller, and the store keeps nothing.
 
+mod archive;
+mod push;
+
 use std::{
     fs::{self, File, Permissions},
     os::unix::fs::PermissionsExt as _,
@@ -10,6 +13,7 @@ use std::{
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 
+pub use self::archive::PluginArchiveError;
 use crate::{
     catalog::Descriptor,
     digest::Digest,
@@ -20,7 +24,7 @@ use crate::{
     pull::{PullError, PullProblem},
     reference::Reference,
     registry::{Manifest, ManifestError, RegistryAuth, RepositoryRequest, Session, choose, links},
-    store::ImageStore,
+    store::{ImageStore, Inner},
     unpack::{Job, unpack},
 };
 
@@ -92,10 +96,12 @@ impl ImageStore {
 }
 
 impl RemotePlugin {
-    /// Downloads and unpacks the layers below `directory`. Returns the names of their directories, top layer first.
+    /// Downloads and unpacks the layers below `directory`. Returns the names of their directories, top layer first, which start
+    /// with `prefix`.
     pub fn unpack<'a>(
         &'a self,
         directory: &'a Path,
+        prefix: &'a str,
         progress: &'a ProgressSink,
     ) -> BoxFuture<'a, Result<Vec<String>, PullError>> {
         Box::pin(async move {
@@ -103,7 +109,7 @@ impl RemotePlugin {
             progress.item(tag, format!("Pulling from {}", self.reference.path()));
             let mut lower = Vec::new();
             for (number, blob) in self.layers.iter().enumerate() {
-                let name = number.to_string();
+                let name = format!("{prefix}{number}");
                 let unpacked = self.layer(blob, directory.join(&name), progress).await;
                 unpacked.map_err(|problem| problem.of(&self.reference))?;
                 lower.insert(0, name);
@@ -130,23 +136,26 @@ impl RemotePlugin {
         progress.item(id, "Extracting");
         let digest = blob.digest.clone();
         self.store
-            .blocking(move |inner| {
-                let io_error = LayerError::io("unpack", digest.as_str());
-                fs::create_dir(&target).map_err(io_error)?;
-                fs::set_permissions(&target, Permissions::from_mode(0o755)).map_err(io_error)?;
-                unpack(&Job {
-                    layer: digest.as_str(),
-                    archive: File::open(temporary.path()).map_err(io_error)?,
-                    target: &target,
-                    expected: None,
-                    limits: &inner.limits,
-                    progress: &|_| {},
-                })?;
-                let flushed = File::open(&target).and_then(|root| Ok(rustix::fs::syncfs(root)?));
-                flushed.map_err(io_error)
-            })
+            .blocking(move |inner| extract(inner, digest.as_str(), temporary.path(), &target))
             .await?;
         progress.item(id, "Pull complete");
         Ok(())
     }
+}
+
+/// Unpacks `archive` into the new directory `target`, and flushes it. `layer` names it in errors.
+fn extract(inner: &Inner, layer: &str, archive: &Path, target: &Path) -> Result<(), LayerError> {
+    let io_error = LayerError::io("unpack", layer);
+    fs::create_dir(target).map_err(io_error)?;
+    fs::set_permissions(target, Permissions::from_mode(0o755)).map_err(io_error)?;
+    unpack(&Job {
+        layer,
+        archive: File::open(archive).map_err(io_error)?,
+        target,
+        expected: None,
+        limits: &inner.limits,
+        progress: &|_| {},
+    })?;
+    let flushed = File::open(target).and_then(|root| Ok(rustix::fs::syncfs(root)?));
+    flushed.map_err(io_error)
 }

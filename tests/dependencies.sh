@@ -190,6 +190,22 @@ ansible_program() {
         "$directory/bin/pip" install --quiet --disable-pip-version-check --no-compile ansible==12.3.0 docker==7.2.0
 }
 
+# For tests/cluster/tests/monitoring/log_plugins_slow.rs.
+log_plugin() {
+    local directory=${XDG_CACHE_HOME:-$HOME/.cache}/shoal-tests/log-plugin
+    install_packages go=golang-go
+    unpack log-plugin golang-github-docker-docker-dev golang-github-gogo-protobuf-dev
+    GO111MODULE=off CGO_ENABLED=0 GOPATH=$directory/usr/share/gocode go build -o "$directory/plugin" tests/cluster/programs/log_plugin.go
+}
+
+# The providers' own clients, which check the fake of tests/cluster/tests/nodes/machines_slow.rs.
+cloud_clients() {
+    local directory=${XDG_CACHE_HOME:-$HOME/.cache}/shoal-tests/pydo
+    unpack hcloud hcloud-cli
+    "$directory/bin/python" -c 'import pydo' 2>/dev/null ||
+        { /usr/bin/python3 -m venv "$directory" && "$directory/bin/pip" install --quiet --disable-pip-version-check pydo; }
+}
+
 slow_dependencies() {
     install_packages h2load=nghttp2-client chromium certutil=libnss3-tools psql=postgresql-client
     unpack knot knot
@@ -200,7 +216,7 @@ slow_dependencies() {
     # A missing program fails only the tests that use it.
     local step
     for step in "tests/images.sh "{systems,django,stores,node} tests/databases.sh grpc_programs gitea_program traefik_program ansible_program \
-        newer_docker_daemons oauth2_proxy newest_clients browser_packages; do
+        newer_docker_daemons oauth2_proxy newest_clients browser_packages log_plugin cloud_clients; do
         $step || echo "failed to prepare the slow tests: $step" >&2
     done
 }

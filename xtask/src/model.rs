@@ -71,6 +71,7 @@ const RULES: &[Rule] = &[
             "runtime/src/child/external_runtime.rs",
             // Those of OpenSSH and firewalld, and the standard library's panics.
             "commands/src/remote/ssh.rs",
+            "machine/src/login.rs",
             "network/src/host/firewalld.rs",
             "daemon/src/panics.rs",
             // Those of forges.

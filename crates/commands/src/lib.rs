@@ -35,6 +35,7 @@ mod inspect;
 mod json;
 mod log_search;
 mod login;
+mod machine;
 #[cfg(target_os = "linux")]
 mod manifest;
 mod manual;
@@ -180,6 +181,7 @@ async fn run(session: &Session, command: TopCommand) -> Result {
         TopCommand::Image(command) => image::run(session, command).await,
         #[cfg(target_os = "linux")]
         TopCommand::Manifest(command) => manifest::run(session, command).await,
+        TopCommand::Machine(command) => machine::run(session, command).boxed_local().await,
         TopCommand::Network(command) => network::run(session, command).await,
         TopCommand::Node(command) => node::run(session, command).await,
         TopCommand::Plugin(command) => plugin::run(session, command).await,

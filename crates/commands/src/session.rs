@@ -40,8 +40,12 @@ impl Session {
 
     /// Returns a session in which a token for a pattern acts on `stack`.
     pub(crate) fn for_stack(&self, stack: &str) -> Self {
+        self.with_api(self.api.clone().with_stack(stack))
+    }
+
+    pub(crate) fn with_api(&self, api: Client) -> Self {
         Self {
-            api: self.api.clone().with_stack(stack),
+            api,
             config: self.config.clone(),
             context: self.context.clone(),
         }

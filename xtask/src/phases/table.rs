@@ -92,6 +92,10 @@ pub(super) const PHASES: &[Phase] = &[
         "vm-reboot",
         "tests/vm.sh --release ${CARGO_TARGET_DIR:-target}/test-dist --node-reboot",
     ),
+    vm(
+        "vm-machine",
+        "tests/vm/machine.sh ${CARGO_TARGET_DIR:-target}/test-dist/shoal-*-linux-x86_64",
+    ),
     Phase {
         prerequisites: CI_DEPENDENCIES,
         ..alone("release-build", "tests/release.sh build")

@@ -100,13 +100,16 @@ pub(crate) enum TopCommand {
     #[cfg(target_os = "linux")]
     #[command(subcommand)]
     Manifest(crate::manifest::ManifestCommand),
+    /// Create, replace and delete servers at a provider
+    #[command(subcommand)]
+    Machine(crate::machine::MachineCommand),
     /// Manage networks
     #[command(subcommand)]
     Network(NetworkCommand),
     /// Manage the servers of the cluster
     #[command(subcommand)]
     Node(NodeCommand),
-    /// Manage volume plugins
+    /// Manage volume and log plugins
     #[command(subcommand)]
     Plugin(crate::plugin::PluginCommand),
     /// Work with a deployed project: ps, logs, exec, env, restore and more

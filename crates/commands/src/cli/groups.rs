@@ -16,7 +16,7 @@ const GROUPS: [(&str, &str); 7] = [
     ),
     (
         "Cluster",
-        "alert audit backup ci events forge migrate node recover router swarm team token",
+        "alert audit backup ci events forge machine migrate node recover router swarm team token",
     ),
     (
         "Container",

@@ -71,9 +71,9 @@ impl Reach {
             // On a fallback, `exec` accepts only the containers of tasks.
             Some(("exec", _)) => Self::PreferCluster,
             Some((
-                "alert" | "audit" | "ci" | "backup" | "config" | "deploy" | "migrate" | "node"
-                | "project" | "route" | "router" | "secret" | "service" | "stack" | "status"
-                | "team" | "token" | "web",
+                "alert" | "audit" | "ci" | "backup" | "config" | "deploy" | "machine" | "migrate"
+                | "node" | "project" | "route" | "router" | "secret" | "service" | "stack"
+                | "status" | "team" | "token" | "web",
                 _,
             )) => Self::Cluster,
             Some(("container", container)) if container.subcommand_name() == Some("exec") => {

@@ -12,22 +12,31 @@ mod services;
 use super::step::Step;
 
 const NEEDS_SERVER: &str = "installs a system service on another server";
+const NEEDS_CLOUD: &str = "needs an account at a cloud provider";
 const NEEDS_FORGE: &str = "needs a forge that accepts a token";
-const NEEDS_PLUGIN: &str = "needs the program of a real volume plugin";
+const NEEDS_PLUGIN: &str = "needs the program of a real plugin";
 const NEEDS_PROVIDER: &str = "needs an OpenID Connect provider";
 
 /// The commands without a step, each with the reason.
 pub(super) const OMITTED: &[(&str, &str)] = &[
     ("forge add", NEEDS_FORGE),
     ("forge rm", NEEDS_FORGE),
+    ("machine create", NEEDS_CLOUD),
+    ("machine ls", NEEDS_CLOUD),
+    ("machine replace", NEEDS_CLOUD),
+    ("machine rm", NEEDS_CLOUD),
     (
         "migrate",
         "needs a Docker host; the case `migrate` measures it",
     ),
     ("node add", NEEDS_SERVER),
     ("node reboot", "reboots the machine, which all nodes share"),
+    ("node replace", NEEDS_SERVER),
+    ("plugin create", NEEDS_PLUGIN),
     ("plugin disable", NEEDS_PLUGIN),
     ("plugin enable", NEEDS_PLUGIN),
+    ("plugin push", NEEDS_PLUGIN),
+    ("plugin upgrade", NEEDS_PLUGIN),
     (
         "project copy-data",
         "needs a second project that accepts the data",

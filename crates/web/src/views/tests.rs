@@ -158,6 +158,7 @@ fn sample(text: &str) -> Data {
     Data {
         overview,
         details: Details {
+            scopes: vec![(text(), text())],
             deployments: Some(Ok(wire::DeploymentHistory {
                 active: None,
                 events: vec![wire::ProjectEvent {

@@ -27,6 +27,8 @@ use crate::{
 
 /// The time for the services to become ready, once their tasks have started on other nodes.
 const READY_TIMEOUT: Duration = Duration::from_mins(2);
+/// That time if something is left behind, so that some services cannot start anyway.
+const SHORT_TIMEOUT: Duration = Duration::from_secs(20);
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct ReplaceArgs {
@@ -284,9 +286,14 @@ impl Replacement<'_> {
 
         run.advance(api).await?;
         output::note(format!("check the services that ran on {}", old.name()));
+        let timeout = if plan.shown.losses.is_empty() {
+            READY_TIMEOUT
+        } else {
+            SHORT_TIMEOUT
+        };
         let (ids, mut board) = (Vec::from_iter(services), Board::on_stderr(false));
         let problems =
-            ready::until_running(&session.engine(), &ids, false, READY_TIMEOUT, &mut board).await?;
+            ready::until_running(&session.engine(), &ids, false, timeout, &mut board).await?;
         match (problems.is_empty(), self.force) {
             (true, _) => {}
             (false, true) => output::note(format!(

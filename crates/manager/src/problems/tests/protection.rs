@@ -137,7 +137,8 @@ fn a_lost_home_names_the_failover_and_its_loss() {
 
     let problem = world.problems().remove(1);
     let advice = "\"shoal volume failover data\" continues with the replica on node-2, \
-                  and loses any writes of the last 8 seconds";
+                  and loses any writes of the last 8 seconds. For all of its volumes and a new \
+                  server: shoal node replace node-1 USER@HOST";
     assert!(problem.message.ends_with(advice), "{problem:?}");
     assert_eq!(problem.command, "shoal volume ls --cluster");
 }

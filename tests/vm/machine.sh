@@ -46,10 +46,15 @@ case ${1:?pass the program to test} in
 *) prepare; exec unshare --net --mount --pid --fork --kill-child --mount-proc "$0" --inside "$(realpath "$1")" ;;
 esac
 
-work=$(mktemp -d)
-trap 'status=$?; [ $status = 0 ] || tail -n 40 "$work"/config/shoal-machines/*/console.log; rm -rf "$work"' EXIT
+# The files go with the mount namespace.
+mount -t tmpfs tmpfs /var/tmp
+work=/var/tmp
+trap '[ $? = 0 ] || tail -n 40 "$work"/config/shoal-machines/*/console.log' EXIT
 cd "$work"
-mkdir home etc overlay
+mkdir home etc overlay image
+# The image and the program may be in the home directory.
+mount --bind "$directory" image
+cp "$shoal" shoal
 # These hide the test machine's daemons and SSH keys, and let QEMU use the bridge.
 mount -t tmpfs tmpfs /run
 mount --bind home ~root
@@ -63,9 +68,9 @@ ip link add virbr0 up type bridge
 ip address add 192.168.122.1/24 dev virbr0
 mkdir ~root/.ssh
 ssh-keygen -q -t ed25519 -N '' -f ~root/.ssh/id_ed25519
-shoal() { "$shoal" --config "$work/config" "$@"; }
+shoal() { "$work/shoal" --config "$work/config" "$@"; }
 
-shoal machine create --provider qemu --image "$directory/disk.img" --yes --no-check --no-packages guest
+shoal machine create --provider qemu --image image/disk.img --yes --no-check --no-packages guest
 echo "services: {web: {image: shoal/hello, x-routes: ['http://shop.test:80']}}" >compose.yaml
 shoal deploy --yes --no-check -p shop
 curl --fail --silent --show-error --noproxy '*' --retry 20 --retry-all-errors --retry-delay 1 --connect-to ::192.168.122.254: http://shop.test/ | grep shop_web

@@ -35,6 +35,7 @@ fn missing(commands: &[&str], host: &str) -> Vec<String> {
 
     // Each pattern that the tiers skip needs another phase.
     require(".ci/run", "");
+    require("tests/vm/machine.sh", "");
     require("cargo test --release", "simulation");
     let [ci, everything] = [false, true].map(|all| {
         skips::skips(Conditions {

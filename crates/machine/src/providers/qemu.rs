@@ -109,7 +109,11 @@ impl Qemu {
         let path = self.directory.join(name).join(file);
         let written = || {
             let parent = path.parent().unwrap_or(&path);
-            fs::create_dir_all(parent)?;
+            let mut builder = fs::DirBuilder::new();
+            // The guest's disk has the cluster's secrets.
+            #[cfg(unix)]
+            std::os::unix::fs::DirBuilderExt::mode(&mut builder, 0o700);
+            builder.recursive(true).create(parent)?;
             let temporary = tempfile::NamedTempFile::new_in(parent)?;
             fs::write(&temporary, text)?;
             temporary.as_file().sync_all()?;
@@ -171,7 +175,7 @@ impl Qemu {
         }}});
         let script = format!(
             "#!/bin/sh\ncd \"$(dirname \"$0\")\" && exec qemu-system-x86_64 -name shoal-{name} -accel kvm -accel tcg -cpu max -smp {cpus} -m {memory}G \\\n    \
-             -drive file=disk.qcow2,format=qcow2,if=virtio -drive driver=vvfat,dir=seed,label=cidata,read-only=on,if=virtio \\\n    \
+             -drive file=disk.qcow2,format=qcow2,if=virtio -drive file=seed.qcow2,format=qcow2,read-only=on,if=virtio \\\n    \
              -nic bridge,br={location},model=virtio-net-pci,mac={mac} -device virtio-rng-pci \\\n    \
              -display none -serial file:console.log -pidfile pid -daemonize\n"
         );
@@ -185,6 +189,15 @@ impl Qemu {
         self.write(name, "start.sh", &script)?;
 
         let directory = self.directory.join(name);
+        let seed = "driver=vvfat,dir=seed,label=cidata,read-only=on";
+        let arguments = ["convert", "--image-opts", seed, "-O", "qcow2", "seed.qcow2"];
+        program::run(
+            Command::new("qemu-img")
+                .args(arguments)
+                .current_dir(&directory),
+        )
+        .await?;
+
         let described =
             program::run(Command::new("qemu-img").args(["info", "--output=json", image])).await?;
         let described: Value = serde_json::from_str(&described).unwrap_or_default();

@@ -15,16 +15,18 @@ const LOST_HOME: [Option<&str>; 3] = [
 const ROWS: [(&str, [Option<&str>; 3]); 8] = [
     ("a project or its data, by accident", [Some(ACCIDENTS); 3]),
     ("data, by a bad migration", [Some(ACCIDENTS); 3]),
-    ("the home of a protected volume", LOST_HOME),
-    ("the home of another volume", LOST_HOME),
     (
-        "fewer than half of the managers",
+        "a server, with its volumes",
         [
             None,
-            None,
-            Some("a_permanently_lost_manager_can_be_replaced"),
+            Some("the_dead_worker_of_two_servers_is_replaced_from_its_backup"),
+            Some(
+                "a_dead_manager_with_twenty_projects_is_replaced_and_starts_nothing_when_it_returns",
+            ),
         ],
     ),
+    ("the home of a protected volume", LOST_HOME),
+    ("the home of another volume", LOST_HOME),
     (
         "half or more of the managers",
         [

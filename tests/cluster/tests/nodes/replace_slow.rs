@@ -69,17 +69,31 @@ fn deploy(servers: &Servers, name: &str, constraints: &str, protection: &str) {
     );
 }
 
-/// Ends all processes of the first server, except for its sshd.
-fn cut_power(servers: &Servers) {
-    servers.server(0).sh("test -d /run/sshd-test; kill -9 -1");
-    let status = || {
-        servers
-            .try_sh("shoal node inspect -f '{{.Status.State}}' node1")
-            .stdout
-    };
-    wait_up_to(Duration::from_mins(2), "node1 to be down", status, |text| {
-        text == "down\n"
-    });
+fn back_up(servers: &Servers, s3: &S3) {
+    let credentials = S3::CREDENTIALS
+        .map(|(key, value)| format!("{key}={value}"))
+        .join(" ");
+    sh(
+        servers,
+        &format!(
+            "{credentials} shoal backup init {} --recovery-file recovery; shoal backup run",
+            s3.target()
+        ),
+    );
+}
+
+/// Ends all processes of a server, except for its sshd.
+fn cut_power(servers: &Servers, index: usize) {
+    let server = servers.server(index);
+    server.sh("test -d /run/sshd-test; kill -9 -1");
+    let inspect = ["node", "inspect", "-f", "{{.Status.State}}", server.name()];
+    let status = || servers.try_shoal(&inspect).stdout;
+    wait_up_to(
+        Duration::from_mins(2),
+        "the node to be down",
+        status,
+        |text| text == "down\n",
+    );
 }
 
 /// Kills a replacement when it has printed `step`, and returns its plan.
@@ -121,9 +135,6 @@ fn a_dead_manager_with_twenty_projects_is_replaced_and_starts_nothing_when_it_re
     );
     let s3 = S3::start(servers.laptop(), Servers::laptop_address());
     cluster(servers, 3);
-    let credentials = S3::CREDENTIALS
-        .map(|(key, value)| format!("{key}={value}"))
-        .join(" ");
     sh(servers, "shoal node update --label-add disk=ssd node1");
     for (index, name) in names.iter().enumerate() {
         match index % 4 {
@@ -138,13 +149,7 @@ fn a_dead_manager_with_twenty_projects_is_replaced_and_starts_nothing_when_it_re
         }
     }
     set_others(servers, 3, "active");
-    sh(
-        servers,
-        &format!(
-            "{credentials} shoal backup init {} --recovery-file recovery; shoal backup run",
-            s3.target()
-        ),
-    );
+    back_up(servers, &s3);
     let lags = || {
         sh(
             servers,
@@ -154,7 +159,7 @@ fn a_dead_manager_with_twenty_projects_is_replaced_and_starts_nothing_when_it_re
     wait_up_to(Duration::from_mins(3), "the replicas", lags, |count| {
         count == "5\n"
     });
-    cut_power(servers);
+    cut_power(servers, 0);
 
     let old = servers.server(0);
     let on_disk = |name: &str| {
@@ -235,12 +240,32 @@ fn a_dead_manager_with_twenty_projects_is_replaced_and_starts_nothing_when_it_re
 
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
+fn the_dead_worker_of_two_servers_is_replaced_from_its_backup() {
+    let servers = &Servers::new(3);
+    let s3 = S3::start(servers.laptop(), Servers::laptop_address());
+    cluster(servers, 2);
+    set_others(servers, 2, "active");
+    deploy(servers, "shop", "node.hostname==node2", "");
+    sh(servers, "shoal exec shop_db touch /data/row");
+    back_up(servers, &s3);
+    cut_power(servers, 1);
+
+    let output = sh(servers, &format!("{REPLACE} --yes node2 root@node3"));
+    contains_all(&output, &["restore volume shop_data from backup"]);
+    sh(servers, "shoal exec shop_db ls /data/row");
+    assert_eq!(managers(servers), "node1:Ready\n");
+    let nodes = sh(servers, "shoal node ls --format '{{.Hostname}}' | xargs");
+    assert_eq!(nodes, "node1 node3\n");
+}
+
+#[test]
+#[ignore = "slow tier: tests/run.sh --full"]
 fn a_dead_node_stays_in_the_cluster_while_it_has_the_only_copy_of_a_volume() {
     let servers = &Servers::new(4);
     cluster(servers, 3);
     deploy(servers, "shop", "", "");
     set_others(servers, 3, "active");
-    cut_power(servers);
+    cut_power(servers, 0);
 
     let first = servers.try_sh(&format!("{REPLACE} --yes node1 root@node4"));
     refused(&first, "volume shop_data has no replica or backup");

@@ -121,6 +121,9 @@ pub(super) fn subject<'a>(state: &'a State, stack: &str, base: Subject<'a>) -> O
         .map(|record| record.meta.created_at);
     let edits = edits.chain(secrets.iter().map(|meta| meta.updated_at));
     let edited_at = edits.max().filter(|_| members.is_empty());
+    // A restore is a new claim.
+    let claims = members.iter().filter_map(|own| own.volume.map(claimed_at));
+    let changed_at = claims.max().or(edited_at).unwrap_or(born_at);
 
     let slowest = members.iter().max_by_key(|member| {
         let first = member.next_after(Timestamp::EPOCH)?;
@@ -136,7 +139,7 @@ pub(super) fn subject<'a>(state: &'a State, stack: &str, base: Subject<'a>) -> O
             .or_else(|| keep.reduce(extended))
             .unwrap_or(base.keep),
         since: base.since.max(born_at),
-        changed_at: base.changed_at.max(edited_at.unwrap_or(born_at)),
+        changed_at: base.changed_at.max(changed_at),
         jitter: subject::hash(stack),
         project: Some(Project {
             generation: generation(state, &base, born_at, &members),

@@ -79,7 +79,13 @@ fn check_repository(findings: &mut Findings<'_>, status: &BackupStatus) {
             format!("last succeeded {} ago", rounded(age)),
         )),
         (BackupHealth::Missing | BackupHealth::Overdue, _) => {
-            Some((ProblemKind::BackupMissing, "has never succeeded".to_owned()))
+            let record = findings.state.backup_record(name);
+            let symptom = if record.is_some_and(|own| own.body.last.is_some()) {
+                "has not succeeded since the data was restored or created again"
+            } else {
+                "has never succeeded"
+            };
+            Some((ProblemKind::BackupMissing, symptom.to_owned()))
         }
         _ => None,
     };

@@ -187,6 +187,19 @@ fn a_point_that_keeps_failing_waits_for_its_schedule() {
 }
 
 #[test]
+fn a_failure_before_a_restore_does_not_make_the_next_point_late() {
+    let mut world = World::shop(BackupTimes::Daily);
+    world.runs(DAY, &[]);
+    world.save(SHOP, &Err(Failure::other("the home of media is down")));
+
+    world.now = world.now.after(Duration::from_mins(1));
+    world.claim_media();
+    let status = crate::backup_status(&world.state, SHOP, world.now).unwrap();
+    assert_eq!(status.health, crate::BackupHealth::Pending);
+    assert_eq!(world.runs(2, &[]), [WHOLE]);
+}
+
+#[test]
 fn a_point_lacks_failed_and_skipped_volumes_but_not_excluded_ones() {
     let results = [("media".to_owned(), Err(Failure::other("failed")))].into();
     for (times, missing) in [

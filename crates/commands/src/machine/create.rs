@@ -62,6 +62,11 @@ pub(super) async fn run(session: &Session, args: &CreateArgs) -> Result {
             .await
             .map_err(|error| error.wrap("failed to read the selected cluster: ", advice))?
     };
+    if !nodes.is_empty() {
+        // A token that may list the nodes may not add any, which must be known before a server is billed.
+        let details = session.api.swarm().await.map_err(CliError::from);
+        details.map_err(|error| error.wrap("cannot add nodes to the selected cluster: ", ""))?;
+    }
     let cluster = cluster(session, args, &fleet, &nodes)?;
     let (mut steps, mut new) = (Vec::new(), Vec::new());
     for name in &names {

@@ -1,7 +1,10 @@
-//! `shoal machine rm`. A server is deleted only if it is blank, if its cluster has recorded a complete retirement, or if the user
-//! discards its data.
+//! `shoal machine rm`. A server is deleted only if it is blank, if its cluster has recorded the complete retirement of a live
+//! node, or if the user discards its data.
 
-use shoal_api_types::{client::Filters, wire::Node};
+use shoal_api_types::{
+    client::Filters,
+    wire::{Node, NodeState, RetirePlan},
+};
 use shoal_machine::{Machine, label};
 
 use super::fleet::{self, Fleet, ProviderArg, login_of, node_of};
@@ -67,6 +70,20 @@ pub(super) async fn run(session: &Session, args: &RemoveArgs) -> Result {
             unproven()
         )));
     }
+    let is_down = |machine: &Machine| {
+        node_of(machine, &nodes).is_some_and(|node| node.status.state == NodeState::Down)
+    };
+    if let Some((_, machine)) = members
+        .iter()
+        .find(|own| is_down(own.1) && !args.discard_data)
+    {
+        return Err(CliError::message(format!(
+            "{0} was not deleted, because it is down, and its disk may have data that is nowhere else\n\
+             To continue its volumes on a new server, run: shoal machine replace {0}{1}",
+            machine.name,
+            unproven()
+        )));
+    }
 
     let mut session = session.with_api(session.api.clone());
     for (fleet, machine) in members {
@@ -86,8 +103,13 @@ pub(super) async fn run(session: &Session, args: &RemoveArgs) -> Result {
             continue;
         };
         session = session.with_api(retired.api.clone());
-        let deleted = delete_retired(fleet, machine, &retired, args.discard_data).await;
-        fleet.billing(&[&machine.name], deleted).await?;
+        if let Some(reason) = delete_retired(fleet, machine, &retired, args.discard_data).await? {
+            return Err(CliError::message(format!(
+                "{} was not deleted, because {reason}{}",
+                machine.name,
+                unproven()
+            )));
+        }
     }
     if direct.is_empty() {
         return Ok(());
@@ -130,9 +152,29 @@ fn unproven() -> &'static str {
 
 pub(super) fn step(machine: &Machine) -> String {
     format!(
-        "delete server {} ({}, {})",
-        machine.name, machine.hardware.kind, machine.price
+        "delete server {} of the cluster {} ({}, {})",
+        machine.name,
+        machine.cluster().unwrap_or_default(),
+        machine.hardware.kind,
+        machine.price
     )
+}
+
+/// Returns the error for a server that the selected cluster knows nothing about.
+pub(super) fn stranger(machine: &Machine) -> CliError {
+    let (name, cluster) = (&machine.name, machine.cluster().unwrap_or_default());
+    CliError::message(if machine.label(label::NODE).is_some() {
+        format!(
+            "{name} has joined the cluster {cluster}, and the selected cluster has no record of it. Choose its cluster with \
+             --context: see \"shoal context ls\". If it has left that cluster and you need none of its data, run: \
+             shoal machine rm --discard-data {name}"
+        )
+    } else {
+        format!(
+            "the creation of {name} for the cluster {cluster} has not finished. To continue, run: shoal machine create {name}\n\
+             To give up, run: shoal machine rm --discard-data {name}"
+        )
+    })
 }
 
 async fn retire(
@@ -142,12 +184,7 @@ async fn retire(
     id: Option<&str>,
 ) -> Result<Option<Retired>> {
     let name = &machine.name;
-    let unknown = || {
-        CliError::message(format!(
-            "{name} was not deleted, because the selected cluster has no record of its retirement{}",
-            unproven()
-        ))
-    };
+    let unknown = || stranger(machine);
     let retirement = Retirement {
         name,
         reference: id.ok_or_else(unknown)?,
@@ -165,21 +202,31 @@ async fn retire(
     })
 }
 
+/// Explains why the server of a retired node may have data that is nowhere else.
+pub(super) fn reason_to_keep(record: &RetirePlan) -> Option<&'static str> {
+    if record.is_forced {
+        Some("it was retired with --force and may still have data")
+    } else {
+        (record.was_down).then_some("it was down, and its disk may have later writes")
+    }
+}
+
+/// Deletes the server of a retired node, or returns the reason to keep it.
 pub(super) async fn delete_retired(
     fleet: &Fleet,
     machine: &Machine,
     retired: &Retired,
     discards_data: bool,
-) -> Result {
-    if retired.record.is_forced && !discards_data {
-        return Err(CliError::message(format!(
-            "{} was not deleted, because it was retired with --force and may still have data{}",
-            machine.name,
-            unproven()
-        )));
+) -> Result<Option<&'static str>> {
+    if let Some(reason) = reason_to_keep(&retired.record).filter(|_| !discards_data) {
+        return Ok(Some(reason));
     }
-    let nodes = crate::session::retried(|| retired.api.nodes(&Filters::default())).await?;
-    fleet.delete(machine, Some(&nodes)).await
+    let steps = async {
+        let nodes = crate::session::retried(|| retired.api.nodes(&Filters::default())).await?;
+        fleet.delete(machine, Some(&nodes)).await
+    };
+    fleet.billing(&[&machine.name], steps.await).await?;
+    Ok(None)
 }
 
 /// Removes the contexts that lead only to `deleted` servers, whose addresses will belong to someone else.

@@ -1,7 +1,7 @@
 //! `shoal machine replace`.
 
 use shoal_api_types::client::Filters;
-use shoal_machine::{Order, check_name, label, lifecycle, login};
+use shoal_machine::{Machine, Order, check_name, label, lifecycle, login};
 
 use super::{
     fleet::{self, Fleet, HardwareArgs, ProviderArg, failure, node_of},
@@ -43,11 +43,7 @@ pub(super) async fn run(session: &Session, args: &ReplaceArgs) -> Result {
     let id = node_of(old, &nodes)
         .map(|node| node.id.as_str())
         .or_else(|| old.label(label::NODE));
-    let id = id.ok_or_else(|| {
-        CliError::message(format!(
-            "{name} is no node of the selected cluster. Delete it with: shoal machine rm {name}"
-        ))
-    })?;
+    let id = id.ok_or_else(|| remove::stranger(old))?;
 
     let started = fleet
         .own()
@@ -69,26 +65,30 @@ pub(super) async fn run(session: &Session, args: &ReplaceArgs) -> Result {
     };
     let joined = started.and_then(|own| node_of(own, &nodes));
 
-    let mut plan = match Box::pin(replacement.plan(id, &new, joined)).await? {
-        Planned::Open(plan) => plan,
-        Planned::Done(record) => {
-            output::line(format!(
-                "{name} is already retired.\nPlan:\n  {}\n",
-                remove::step(old)
-            ))?;
-            if !args
-                .options
-                .retirement
-                .consent
-                .applies("Nothing was deleted")?
-            {
-                return Ok(());
+    let planned = Box::pin(replacement.plan(id, &new, joined)).await;
+    let mut plan = match planned {
+        Err(error) if error.is_not_found() => return Err(remove::stranger(old)),
+        Err(error) => return Err(error),
+        Ok(Planned::Open(plan)) => plan,
+        Ok(Planned::Done(_)) if joined.is_none() => {
+            return Err(CliError::message(format!(
+                "{name} is already retired. To add a server, use \"shoal machine create\". To delete this one: shoal machine rm {name}"
+            )));
+        }
+        Ok(Planned::Done(record)) => {
+            if args.discard_data || remove::reason_to_keep(&record).is_none() {
+                output::line(format!("Plan:\n  {}\n", remove::step(old)))?;
+                if !args
+                    .options
+                    .retirement
+                    .consent
+                    .applies("Nothing was deleted")?
+                {
+                    return Ok(());
+                }
             }
-            let retired = Retired {
-                record,
-                api: api.clone(),
-            };
-            return remove::delete_retired(fleet, old, &retired, args.discard_data).await;
+            let api = api.clone();
+            return conclude(fleet, old, &new, &Retired { record, api }, args).await;
         }
     };
 
@@ -104,7 +104,12 @@ pub(super) async fn run(session: &Session, args: &ReplaceArgs) -> Result {
             .then(|| format!("create {new}: {}", fleet::describe(&quote))),
     ];
     plan.shown.steps.splice(..0, first.into_iter().flatten());
-    plan.shown.steps.push(remove::step(old));
+    let last = if plan.is_down() && !args.discard_data {
+        format!("keep server {}, whose disk may have later writes", old.name)
+    } else {
+        remove::step(old)
+    };
+    plan.shown.steps.push(last);
     let order = Order {
         cluster: old.cluster().unwrap_or_default().to_owned(),
         name: new.clone(),
@@ -125,19 +130,37 @@ pub(super) async fn run(session: &Session, args: &ReplaceArgs) -> Result {
                 .map_err(failure)?;
             output::line(format!("{}: powered off", old.name))?;
         }
-        for (machine, server) in fleet
-            .provide(&order.cluster, std::slice::from_ref(&order), &nodes)
-            .await?
-        {
-            let on_join = async |id: String| fleet.record_node(&machine, &id).await;
-            let retired = Box::pin(replacement.apply(&plan, &server, &on_join)).await?;
-            remove::delete_retired(fleet, old, &retired, args.discard_data).await?;
-        }
-        output::line(format!("{new} has replaced {}.", old.name))
+        let orders = std::slice::from_ref(&order);
+        let provided = fleet.provide(&order.cluster, orders, &nodes).await?.pop();
+        let (machine, server) =
+            provided.ok_or_else(|| CliError::message("the provider has created no server"))?;
+        let on_join = async |id: String| fleet.record_node(&machine, &id).await;
+        Box::pin(replacement.apply(&plan, &server, &on_join)).await
     };
-    fleet
+    let retired = fleet
         .billing(&[&old.name, &new], Box::pin(steps).await)
-        .await
+        .await?;
+    conclude(fleet, old, &new, &retired, args).await
+}
+
+/// Deletes the old server if its data is safe, and prints the result.
+async fn conclude(
+    fleet: &Fleet,
+    old: &Machine,
+    new: &str,
+    retired: &Retired,
+    args: &ReplaceArgs,
+) -> Result {
+    let name = &old.name;
+    let kept = remove::delete_retired(fleet, old, retired, args.discard_data).await?;
+    output::line(format!("{new} has replaced {name}."))?;
+    let Some(reason) = kept else {
+        return Ok(());
+    };
+    output::line(format!(
+        "Server {name} is kept, because {reason}. It costs {} until you run: shoal machine rm --discard-data {name}",
+        old.price
+    ))
 }
 
 /// Returns `a-2` for `a`, and `a-3` for `a-2`.

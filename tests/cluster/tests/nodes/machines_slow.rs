@@ -123,6 +123,12 @@ fn a_cluster_is_created_repaired_and_deleted(provider: &str) {
         busybox.display()
     ));
 
+    let as_job = "export $(shoal ci enable --stack shop | grep ^SHOAL_)";
+    refused(
+        &cloud.try_sh(&format!("{as_job}; shoal machine create {QUICK} d")),
+        "cannot add nodes",
+    );
+
     let state = cloud.state();
     assert_eq!([&state["creations"], &state["unprotected"]], [3, 0]);
     assert!(!state.to_string().contains("shoal-boot-key"), "{state}");
@@ -177,10 +183,15 @@ fn a_cluster_is_created_repaired_and_deleted(provider: &str) {
     wait_up_to(Duration::from_mins(2), "b to be down", nodes, |text| {
         text.contains("b:down")
     });
-    contains_all(
-        &cloud.sh(&format!("shoal machine replace {QUICK} b")),
-        &["b: powered off", "b-2 has replaced b"],
-    );
+    // Nothing shows what the disk of a dead server has.
+    let removal = || cloud.try_sh("shoal machine rm --yes b");
+    refused(&removal(), "shoal machine replace b");
+    let replacement = || cloud.sh(&format!("shoal machine replace {QUICK} b"));
+    contains_all(&replacement(), &["b: powered off", "b-2 has replaced b"]);
+    contains_all(&replacement(), &["Server b is kept"]);
+    refused(&removal(), "its disk may have later writes");
+    assert_eq!(cloud.names(), ["a-2", "b", "b-2", "c"]);
+    cloud.sh("shoal machine rm --yes --discard-data b");
     assert_eq!(nodes(), "a-2:ready\nb-2:ready\nc:ready\n");
 
     refused(

@@ -104,7 +104,10 @@ impl Retirement<'_> {
             if !consent.preview.plan {
                 other = context::hand_over(session, &plan.id, None).await?;
             }
-            if let Some(step) = self.last_step.filter(|_| self.force || !plan.is_forced) {
+            if let Some(step) = self
+                .last_step
+                .filter(|_| self.force || !(plan.is_forced || plan.was_down))
+            {
                 output::line(format!("Plan:{}\n", list(&[step])))?;
                 if !consent.applies("Nothing was changed")? {
                     return Ok(None);

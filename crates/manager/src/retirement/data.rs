@@ -103,9 +103,16 @@ impl Planner<'_> {
         };
 
         if has_files && is_lone_data {
+            let remedy = if self.is_down() {
+                "To save it, start the server".to_owned()
+            } else {
+                let node = node_name(state, id);
+                format!(
+                    "Save it with \"shoal volume export --node {node} {name}\", or remove it there"
+                )
+            };
             self.lose(format!(
-                "volume {name} has a copy there that cannot move, and whose files may be on no other node. Save it with \
-                 \"shoal volume export --node {} {name}\", or remove it there", node_name(state, id)
+                "volume {name} has a copy there that cannot move, and whose files may be on no other node. {remedy}"
             ));
         }
         false
@@ -125,8 +132,8 @@ impl Planner<'_> {
         }
         if self.is_down() {
             self.lose(format!(
-                "volume {name} cannot move while the node is down. Start the server, use \"shoal node replace\", or use \
-                 \"shoal volume failover {name}\" or \"shoal volume restore {name} --from latest\""
+                "volume {name} cannot move while the node is down. Start the server, or use \"shoal node replace\", which \
+                 continues from its replica or backup"
             ));
             return Vec::new();
         }

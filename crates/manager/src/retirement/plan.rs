@@ -235,6 +235,12 @@ fn replace_manager<'a>(
             "the number of managers drops to {}, because there is no healthy worker to promote",
             managers.len()
         ));
+    } else if chosen.is_some() && managers.len() % 2 == 0 {
+        plan.notes.insert(format!(
+            "{} managers remain, which tolerate no more failures than {}",
+            managers.len(),
+            managers.len() - 1
+        ));
     }
     for own in managers
         .iter()

@@ -110,12 +110,16 @@ pub(crate) async fn run(session: &Session, args: &ReplaceArgs) -> Result {
     output::line(format!("{} has replaced {name}. {fate}", server.host))
 }
 
-/// Returns the node of `server`, if an earlier run has added it.
+/// Returns the node of `server`, if it has joined already, for example in an earlier run.
 fn member<'a>(nodes: &'a [Node], server: &SshAddress) -> Option<&'a Node> {
     let login = server.to_string();
-    (nodes.iter()).find(|own| {
-        own.spec.labels.get(LOGIN_LABEL) == Some(&login) && own.status.state != NodeState::Down
-    })
+    let mut live = nodes
+        .iter()
+        .filter(|own| own.status.state != NodeState::Down);
+    let by_login = live
+        .clone()
+        .find(|own| own.spec.labels.get(LOGIN_LABEL) == Some(&login));
+    by_login.or_else(|| live.find(|own| own.name() == server.host))
 }
 
 pub(crate) async fn check_quorum(api: &Client) -> Result {
@@ -224,7 +228,7 @@ impl Replacement<'_> {
             // During an outage, one lost volume must not delay the others.
             if plan.is_down() {
                 output::line(format!(
-                    "The rest is applied, but {name} stays in the cluster until you resolve that, or {}.\n",
+                    "The new node joins and the other volumes are saved, but {name} stays in the cluster until you resolve that, or {}.\n",
                     self.remedy
                 ))?;
             } else if !consent.preview.plan {

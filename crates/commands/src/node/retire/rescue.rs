@@ -67,6 +67,11 @@ impl Rescue {
                     }
                 }
                 Ok(Source::Backup(plan)) => rescue.restores.push(plan),
+                // Only a volume that a service has used has a record.
+                Err(error) if error.is_not_found() && api.swarm_volume(name).await.is_err() => {
+                    let loss = format!("volume {name} has no replica or backup");
+                    rescue.losses.push(loss);
+                }
                 Err(error @ CliError::Refused { .. }) if !is_transient(&error) => {
                     let reason = error
                         .to_string()

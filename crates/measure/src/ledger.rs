@@ -4,14 +4,16 @@ use std::{
     collections::{BTreeMap, btree_map::Entry},
     io,
     ops::Range,
+    panic::resume_unwind,
     path::{Path, PathBuf},
+    thread,
 };
 
 use crate::{
     meter::{self, Meter},
     protocol::{Batch, Block, End, Marks, Question, Totals, Traffic},
     requests::{self, Services},
-    shelf::{self, Shelf, Sum as _},
+    shelf::{self, Name, Shelf, Sum as _},
     usage::{self, Gap, Usage},
 };
 
@@ -20,6 +22,8 @@ const PERIOD: u64 = requests::RETENTION.fine;
 const TIDY_INTERVAL: u64 = 3600;
 /// A batch is sent in an agent's session, whose heartbeats wait for it.
 const BATCH_BYTES: usize = 512 << 10;
+/// A full shelf then takes four threads.
+const BLOCKS_PER_THREAD: usize = 480;
 
 pub struct Ledger {
     pub meter: Meter,
@@ -108,7 +112,7 @@ impl Ledger {
             } => serde_json::to_string(&self.pull(&node, &marks, with_copies)?),
             Question::Push(blocks) => serde_json::to_string(&self.push(blocks)?),
             Question::Usage { period, project } => {
-                serde_json::to_string(&self.usage(&period, project.as_deref()))
+                serde_json::to_string(&self.usage(&period, project.as_deref())?)
             }
             Question::Requests {
                 period,
@@ -175,7 +179,7 @@ impl Ledger {
         Ok(self.marks())
     }
 
-    fn usage(&self, period: &Range<u64>, project: Option<&str>) -> Totals {
+    fn usage(&self, period: &Range<u64>, project: Option<&str>) -> io::Result<Totals> {
         let mut totals = Totals::default();
         let mut own = self.meter.unsaved.clone();
         own.retain(|name, _| period.contains(&self.now) && project.is_none_or(|own| own == name));
@@ -183,7 +187,7 @@ impl Ledger {
 
         for (node, shelf) in &self.copies {
             let meter = newest_meter(shelf).unwrap_or_default();
-            add_usage(&mut totals, shelf, &meter.node, period, project);
+            add_usage(&mut totals, shelf, &meter.node, period, project)?;
             let end = End {
                 at: meter.at_millis / 1000,
                 running: meter.running(),
@@ -191,8 +195,8 @@ impl Ledger {
             };
             totals.ends.insert(node.clone(), end);
         }
-        add_usage(&mut totals, &self.own, &self.meter.node, period, project);
-        totals
+        add_usage(&mut totals, &self.own, &self.meter.node, period, project)?;
+        Ok(totals)
     }
 
     fn traffic(
@@ -234,27 +238,48 @@ fn newest_meter(shelf: &Shelf) -> Option<Meter> {
     shelf.read(shelf.newest()?).ok()?.header()
 }
 
-/// A block that cannot be read is a gap under the empty name, which stands for all projects.
+/// A year has thousands of blocks for each node, so several threads read them.
 fn add_usage(
     totals: &mut Totals,
     shelf: &Shelf,
     node: &str,
     period: &Range<u64>,
     project: Option<&str>,
-) {
+) -> io::Result<()> {
     totals.cut_at = totals.cut_at.max(shelf.cut_at());
-    for name in shelf.within(period.clone()) {
-        if let Ok(rows) = shelf.read(name).and_then(|text| text.rows(project)) {
-            totals.projects.absorb(rows);
+    let names = shelf.within(period.clone());
+    thread::scope(|scope| {
+        let readers = names.chunks(BLOCKS_PER_THREAD).map(|names| {
+            thread::Builder::new().spawn_scoped(scope, || sum_usage(shelf, node, names, project))
+        });
+        for reader in readers.collect::<io::Result<Vec<_>>>()? {
+            let sum = reader.join().unwrap_or_else(|panic| resume_unwind(panic));
+            totals.projects.absorb(sum);
+        }
+        Ok(())
+    })
+}
+
+/// A block that cannot be read is a gap under the empty name, which stands for all projects.
+fn sum_usage(
+    shelf: &Shelf,
+    node: &str,
+    names: &[Name],
+    project: Option<&str>,
+) -> BTreeMap<String, Usage> {
+    let mut sum = BTreeMap::<String, Usage>::new();
+    for name in names {
+        if let Ok(rows) = shelf.read(*name).and_then(|text| text.rows(project)) {
+            sum.absorb(rows);
         } else {
-            let all = totals.projects.entry(String::new()).or_default();
-            all.gaps.push(Gap {
+            sum.entry(String::new()).or_default().gaps.push(Gap {
                 from: name.start,
                 to: name.start + name.span,
                 node: node.to_owned(),
             });
         }
     }
+    sum
 }
 
 #[cfg(test)]

@@ -41,7 +41,7 @@ impl Node {
     }
 
     fn shop(&self, period: Range<u64>) -> Usage {
-        let mut totals = self.ledger.usage(&period, Some("shop"));
+        let mut totals = self.ledger.usage(&period, Some("shop")).unwrap();
         totals.projects.remove("shop").unwrap_or_default()
     }
 
@@ -148,7 +148,10 @@ fn a_stopped_daemon_leaves_a_gap_and_a_lost_node_an_end() {
         at: START + 330,
         running: ["shop".to_owned()].into(),
     };
-    assert_eq!(leader.ledger.usage(&ALWAYS, None).ends["worker"], end);
+    assert_eq!(
+        leader.ledger.usage(&ALWAYS, None).unwrap().ends["worker"],
+        end
+    );
 }
 
 #[test]
@@ -164,7 +167,7 @@ fn a_damaged_file_is_a_gap_and_stops_nothing() {
     node.round(START + HOUR);
     node.round(START + HOUR + 10);
     node.ledger.save().unwrap();
-    let totals = node.ledger.usage(&ALWAYS, None);
+    let totals = node.ledger.usage(&ALWAYS, None).unwrap();
     assert_eq!(totals.projects[""].gaps[0].to, START + HOUR);
     assert_eq!(totals.projects["shop"].cpu_micros, 5_000_000);
 }
@@ -300,9 +303,10 @@ fn a_year_of_a_hundred_projects_fits_into_100_mib() {
     }
 
     let began = std::time::Instant::now();
-    let totals = leader.ledger.usage(&(START..now), None);
+    let totals = leader.ledger.usage(&(START..now), None).unwrap();
+    let duration = began.elapsed();
     let bytes = shoal_fs::tree_size(leader.directory.path()).unwrap();
-    eprintln!("{} MiB, queried in {:?}", bytes / MIB, began.elapsed());
+    eprintln!("{} MiB, queried in {duration:?}", bytes / MIB);
 
     assert!(bytes < 100 * MIB, "{bytes}");
     assert_eq!(totals.projects.len(), 100);

@@ -304,6 +304,17 @@ fn a_successor_takes_over_the_services_that_name_the_node() {
 }
 
 #[test]
+fn the_plan_says_if_a_successor_leaves_an_even_number_of_managers() {
+    let world = World::current();
+    let has_note = |successor| {
+        let notes = replacement(&world, successor).notes;
+        notes.iter().any(|own| own.contains("2 managers remain"))
+    };
+    assert!(has_note(Successor::Node(node_id(2))));
+    assert!(!has_note(Successor::Planned("new")));
+}
+
+#[test]
 fn a_dead_manager_is_demoted_before_its_volumes_are_saved() {
     let mut world = cluster();
     let node = world.state.node(&node_id(1)).unwrap();

@@ -162,9 +162,15 @@ async fn docker_commands_work_through_a_follower() {
         "/networks",
         "/secrets",
     ] {
-        let theirs = raw(&leader, "GET", path, "", "").await;
-        let ours = raw(&follower, "GET", path, "", "").await;
-        assert_eq!((theirs.0, &theirs.2), (ours.0, &ours.2), "{path}");
+        // The update is still running, so only a response between two equal ones is comparable.
+        loop {
+            let before = raw(&leader, "GET", path, "", "").await;
+            let ours = raw(&follower, "GET", path, "", "").await;
+            if raw(&leader, "GET", path, "", "").await.2 == before.2 {
+                assert_eq!((before.0, &before.2), (ours.0, &ours.2), "{path}");
+                break;
+            }
+        }
     }
     let missing = raw(&follower, "GET", "/v1.44/services/nope", "", "").await;
     assert_eq!(

@@ -196,7 +196,10 @@ fn the_validate_flag_checks_daemon_json_without_creating_files() {
         (json!({"no-such-key": 1}), "no-such-key"),
         (json!({"data-root": "/elsewhere"}), "both as a flag"),
         (json!({"hosts": ["fd://"]}), "invalid --host"),
-        (json!({"log-driver": "paper"}), "paper"),
+        (
+            json!({"log-driver": "syslog", "log-opts": {"paper": "1"}}),
+            "paper",
+        ),
         (
             json!({"seccomp-profile": "missing.json"}),
             "seccomp-profile missing.json",

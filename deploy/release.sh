@@ -11,7 +11,7 @@
 #                                         the names that --programs gives them
 #
 # The platforms are linux-x86_64, linux-aarch64, macos-x86_64, macos-aarch64 and windows-x86_64. The release
-# replaces the one in target/publish, or in the directory $OUT. See docs/releasing.md.
+# replaces the one in target/publish, or in the directory $OUT. See CONTRIBUTING.md.
 set -euo pipefail
 
 PLATFORMS="linux-x86_64 linux-aarch64 macos-x86_64 macos-aarch64 windows-x86_64"
@@ -78,7 +78,7 @@ is_prebuilt() { [ -n "$prebuilt" ] && [ -f "$prebuilt/$(file_name "$1")" ]; }
 missing_toolchain() {
     case $1 in
     "$host"-*) ;;
-    linux-*) echo "Linux, or a container (docs/releasing.md)" ;;
+    linux-*) echo "Linux, or a container (CONTRIBUTING.md)" ;;
     macos-*) echo "macOS" ;;
     *) command -v x86_64-w64-mingw32-gcc >/dev/null || echo "Windows, or MinGW (gcc-mingw-w64-x86-64)" ;;
     esac
@@ -157,7 +157,7 @@ build_packages() {
 
 checksums() { if command -v sha256sum >/dev/null; then sha256sum "$@"; else shasum -a 256 "$@"; fi; }
 
-[ $packages = no ] || [ $host = linux ] || die "packages are built on Linux: pass --programs, or use a container (docs/releasing.md)"
+[ $packages = no ] || [ $host = linux ] || die "packages are built on Linux: pass --programs, or use a container (CONTRIBUTING.md)"
 # Only the files of an earlier release may be deleted.
 earlier=$(! grep -qs '[ *]shoal-' "$out/SHA256SUMS" || { cut -c 67- "$out/SHA256SUMS" && echo SHA256SUMS; })
 for file in "$out"/*; do

@@ -1,4 +1,4 @@
-# Builds a draft release for a tag such as v1.2.3. See docs/releasing.md.
+# Builds a draft release for a tag such as v1.2.3. See CONTRIBUTING.md.
 name: Release
 
 on:

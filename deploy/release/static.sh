@@ -35,7 +35,7 @@ prepare_static() {
     [ -f "$("$compiler" -print-file-name=libc.a)" ] || die "the static C library for $machine is missing: install libc6-dev or glibc-static"
     # An older glibc needs shared libraries even for /etc/hosts and DNS.
     minor=$("$compiler" -dM -E -include features.h - </dev/null | awk '$2 == "__GLIBC_MINOR__" { print $3 }')
-    [ "${minor:-0}" -ge 34 ] || die "a static build needs glibc 2.34 or later: build on Debian 12 or Ubuntu 22.04, or in a container (docs/releasing.md)"
+    [ "${minor:-0}" -ge 34 ] || die "a static build needs glibc 2.34 or later: build on Debian 12 or Ubuntu 22.04, or in a container (CONTRIBUTING.md)"
 }
 
 # static_cargo MACHINE COMMAND ARGUMENT...: runs a Cargo command, also with the flags in $CARGO_FLAGS.

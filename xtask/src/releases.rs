@@ -18,7 +18,7 @@ pub(crate) fn check() -> anyhow::Result<()> {
         let fixture = format!("tests/cluster/testdata/released/{release}/data.tar.zst");
         ensure!(
             root.join(&fixture).exists(),
-            "release {release} has no fixture: add {fixture}, as docs/releasing.md describes"
+            "release {release} has no fixture: add {fixture}, as CONTRIBUTING.md describes"
         );
     }
 

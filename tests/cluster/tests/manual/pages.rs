@@ -2,103 +2,10 @@
 //! that it mentions exist.
 use std::{env, fs};
 
-use cluster_tests::{
-    Cluster, Host, Manual, Registry, Runbook, busybox_tar, docker_archive, wait_for,
-};
+use cluster_tests::{Cluster, Host, Manual, Runbook, busybox_tar, docker_archive, wait_for};
 
 /// The start of a block's first line, and the strings that its output must contain.
 type Step<'a> = (&'a str, &'a [&'a str]);
-
-const TOUR: &[Step] = &[
-    (
-        "start the daemon and create the cluster",
-        &["is now a manager.", "Ready     Active         Leader"],
-    ),
-    (
-        "run three replicas behind one port",
-        &[
-            "overall progress: 3 out of 3 tasks",
-            "3/3",
-            "*:8080->80/tcp",
-            "web.3",
-            "hostname: ",
-        ],
-    ),
-    (
-        "add a replica",
-        &["web scaled to 4\n", "overall progress: 4 out of 4 tasks"],
-    ),
-    (
-        "pull an image from a registry",
-        &[
-            "Status: Downloaded newer image for localhost:5000/team/app:1\n",
-            "shoal/hello",
-        ],
-    ),
-    ("create a network and two services", &["till.1.", "    | "]),
-    (
-        "remove the services and the network",
-        &["till\nstock\n", "shop\n"],
-    ),
-    (
-        "write the Compose file",
-        &[
-            "    image: localhost:5000/team/app:1\n",
-            "      - CMD-SHELL\n",
-            "        published: 8090\n",
-        ],
-    ),
-    (
-        "deploy the stack and wait until it runs",
-        &[
-            "Creating network shop_default\n",
-            "Creating secret shop_password\n",
-            "Creating service shop_api\n",
-            "NAME      SERVICES\nshop      3\n",
-            "*:8090->80/tcp",
-            "hostname: ",
-        ],
-    ),
-    (
-        "deploy the same stack with the Docker CLI",
-        &[
-            "Updating service shop_api (id: ",
-            "shop_page",
-            "2/2",
-            "shop_watch.1",
-        ],
-    ),
-    (
-        "update the service to a broken version",
-        &["rollback: rollback completed\n", "unhealthy container"],
-    ),
-    ("create a service with a secret", &[]),
-    ("replace the secret", &["password-1\n", "password-2"]),
-    (
-        "show recent logs and events",
-        &[
-            "    | it is second\n",
-            " service create ",
-            " service update ",
-            "(name=vault",
-        ],
-    ),
-    (
-        "drain the node",
-        &["vault.1", "Pending", "no suitable node"],
-    ),
-    ("make the node available again", &[]),
-    (
-        "remove everything that the tour created",
-        &[
-            "Removing service shop_api\n",
-            "Removing network shop_default\n",
-            "password-2\n",
-            "Total reclaimed space: ",
-            "Node left the swarm.\n",
-        ],
-    ),
-];
 
 /// A page whose blocks are run in order.
 struct Reading {
@@ -153,8 +60,6 @@ impl Reading {
 #[test]
 fn the_commands_in_the_manual_work_as_documented() {
     let mut cluster = Cluster::new(2);
-    let registry = Registry::start(cluster.host(0), false);
-    registry.push("team/app", "1");
     // The pages also use the Docker CLI.
     let path = env::var_os("PATH").unwrap();
     let docker = env::split_paths(&path).map(|dir| dir.join("docker"));
@@ -174,8 +79,6 @@ fn the_commands_in_the_manual_work_as_documented() {
     offline(cluster.host_mut(0));
     from_swarm(&mut cluster);
     troubleshooting(cluster.host_mut(0));
-    cluster.host(0).shoal(&["swarm", "leave", "--force"]);
-    tour(cluster.host_mut(0));
 }
 
 fn readme(host: &mut Host) {
@@ -398,12 +301,6 @@ fn troubleshooting(host: &mut Host) {
     page.close();
 }
 
-fn tour(host: &mut Host) {
-    let mut page = Reading::open("docs/tour.md");
-    page.follow(host, &[], TOUR);
-    page.close();
-}
-
 #[test]
 fn every_reference_in_the_manual_points_to_something_that_exists() {
     let manual = Manual::read().unwrap();
@@ -436,7 +333,6 @@ fn every_reference_in_the_manual_points_to_something_that_exists() {
         "docs/state.md",
         // `access::team` runs the next page.
         "docs/team.md",
-        "docs/tour.md",
         "docs/troubleshooting.md",
         // `tutorial` runs the next page.
         "docs/tutorial.md",

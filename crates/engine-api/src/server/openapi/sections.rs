@@ -79,7 +79,7 @@ pub(super) fn sections() -> Vec<Section> {
         },
         Section {
             title: "Access",
-            guides: "See [tokens](access.md) and the [audit log](audit.md).",
+            guides: "See [tokens](access.md) and the [audit log](access.md#the-audit-log).",
             operations: access(),
         },
         Section {

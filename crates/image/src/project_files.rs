@@ -32,6 +32,8 @@ use crate::{
 /// The start of the names of received archives.
 pub(crate) const UPLOADS: &str = "files.invalid/upload@";
 const ARCHIVE: &str = "files.tar";
+/// Parts have another name, because the previous release would take the first for the whole archive.
+const PART: &str = "part.tar";
 const LAYER_NAME: &str = "of project files";
 const STACK_LABEL: &str = "shoal.files.stack";
 const MAX_ARCHIVE_BYTES: u64 = 3 << 30;
@@ -61,20 +63,21 @@ impl ProjectFiles {
         format!("{UPLOADS}{}", self.salted("name"))
     }
 
-    /// Stores `archive` as a layer, which stays pinned.
+    /// Stores `archive` as the file `name` of a layer, which stays pinned.
     fn add_layer(
         &self,
         inner: &Inner,
+        name: &str,
         archive: impl Read,
         pins: &PinSet,
     ) -> Result<Digest, ImportError> {
         let layer = inner.blobs.temporary_path("files");
-        let written = self.write_layer(archive, layer.path());
+        let written = self.write_layer(name, archive, layer.path());
         written.map_err(|error| ImportError::Io("receive archive", error))?;
         Ok(add_archive(inner, LAYER_NAME, layer, None, pins, &|_| {})?)
     }
 
-    fn write_layer(&self, archive: impl Read, path: &Path) -> io::Result<()> {
+    fn write_layer(&self, name: &str, archive: impl Read, path: &Path) -> io::Result<()> {
         let mut file = File::create_new(path)?;
         io::copy(&mut io::repeat(0).take(BLOCK), &mut file)?;
         let mut writer = HashingWriter::new(file);
@@ -87,7 +90,7 @@ impl ProjectFiles {
             return Err(io::Error::new(io::ErrorKind::InvalidData, message));
         }
 
-        self.complete_layer(&file, ARCHIVE, size)
+        self.complete_layer(&file, name, size)
     }
 
     /// Returns the digest of the times.
@@ -132,7 +135,7 @@ impl ImageStore {
         let (archive, pump) = bridge(archive);
         let work = self.blocking(move |inner| {
             let pins = &Operation::new(inner).pins;
-            let layer = files.add_layer(inner, archive, pins)?;
+            let layer = files.add_layer(inner, ARCHIVE, archive, pins)?;
             record(inner, &files.stack, files.name(), &[layer], None, pins)
         });
         tokio::join!(work, pump).0
@@ -173,8 +176,9 @@ impl ImageStore {
 
     /// Returns the files that form the archive, if `image` holds project files of `stack`.
     pub fn project_archive(&self, image: &Image, stack: &str) -> Option<Vec<PathBuf>> {
+        let name = label(&image.config, parts::LABEL).map_or(ARCHIVE, |_| PART);
         let layers = image.lower.iter().rev();
-        let paths = layers.map(|layer| self.layers_dir().join(layer).join(ARCHIVE));
+        let paths = layers.map(|layer| self.layers_dir().join(layer).join(name));
         // Any build can set the label, and could put a link to a file of the node there.
         let is_file = |path: &PathBuf| path.symlink_metadata().is_ok_and(|found| found.is_file());
         let parts: Vec<_> = paths.take_while(is_file).collect();

@@ -13,7 +13,7 @@ use std::{
 
 use tokio::io::AsyncRead;
 
-use super::{MAX_ARCHIVE_BYTES, ProjectFiles, files_stack, label, record};
+use super::{ARCHIVE, MAX_ARCHIVE_BYTES, PART, ProjectFiles, files_stack, label, record};
 use crate::{
     archive::Joined,
     blocking_reader::bridge,
@@ -91,6 +91,7 @@ impl ProjectFiles {
         let digests: Vec<_> = parts.iter().map(|(digest, _)| digest.clone()).collect();
         let stored = self.find_parts(&inner.catalog(), &digests);
 
+        let name = if parts.len() > 1 { PART } else { ARCHIVE };
         let (mut layers, mut seals) = (Vec::new(), Vec::new());
         for ((digest, size), stored) in parts.iter().zip(stored) {
             let part = self.part(digest);
@@ -100,7 +101,7 @@ impl ProjectFiles {
                     Some(layer)
                 }
                 None if *size == 0 => None,
-                None => Some(part.add_layer(inner, sent.by_ref().take(*size), pins)?),
+                None => Some(part.add_layer(inner, name, sent.by_ref().take(*size), pins)?),
             };
             let layer = layer.and_then(|layer| inner.catalog().layer(&layer).cloned());
             let layer = layer

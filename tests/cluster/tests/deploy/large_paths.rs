@@ -35,7 +35,7 @@ fn write(host: &Host, name: &str, content: &[u8]) {
 /// Returns the bytes of all parts that a node has stored.
 fn stored(host: &Host) -> usize {
     let mut find = Command::new("find");
-    find.args([&host.data_root(), "-name", "files.tar", "-printf", "%s\n"]);
+    find.args([&host.data_root(), "-name", "part.tar", "-printf", "%s\n"]);
     let sizes = String::from_utf8(find.output().unwrap().stdout).unwrap();
     sizes
         .lines()

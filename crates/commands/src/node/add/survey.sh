@@ -19,7 +19,8 @@ for program in /usr/local/bin/shoal /usr/bin/shoal; do
 done
 if grep -qs '^ENABLED=yes' /etc/ufw/ufw.conf; then
     echo firewall=ufw
-elif [ -e /run/firewalld ] && firewall-cmd --state >/dev/null 2>&1; then
+# Debian's SELinux policy discards the replies to firewall-cmd, so ask systemd.
+elif systemctl is-active --quiet firewalld 2>/dev/null; then
     echo firewall=firewalld
 elif nft list chain inet filter input >/dev/null 2>&1; then
     echo firewall=nftables

@@ -278,7 +278,7 @@ extensions! {
         /// The task waits only for its restart delay, so its node may start it without a manager.
         221 => may_start_alone: bool;
         /// The host name of a task whose spec has none, if it is not the container's short ID.
-        300 => hostname: String;
+        300 => hostname: String, level GUARDS;
     }
 
     /// Extension fields of a [`TaskSpec`](crate::spec::TaskSpec). Changing one replaces the service's tasks.
@@ -495,6 +495,17 @@ mod tests {
         value.ports.push(80);
         let fields = vec![(2, "[80]".to_owned())];
         assert_eq!(encode(&value), (fields, FeatureLevel::GUARDS));
+    }
+
+    /// A node that ignored the name would start RabbitMQ without its data.
+    #[test]
+    fn a_lasting_host_name_keeps_the_previous_release_out() {
+        let task = TaskExtensions {
+            hostname: "queue".to_owned(),
+            ..TaskExtensions::default()
+        };
+        let (_, level) = format::scoped(Format::Six, || task.to_fields().unwrap());
+        assert_eq!(level, FeatureLevel::GUARDS);
     }
 
     #[test]

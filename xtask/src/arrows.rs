@@ -167,7 +167,6 @@ const MAY_KNOW: &[(&str, &[&str])] = &[
     (FUZZ, &["shoal-state", "shoal-types"]),
     ("xtask", &[]),
     ("base2histogram", &[]),
-    ("display-more", &[]),
 ];
 
 /// The command line client must build without the crates that run containers, even through another crate's features.

@@ -12,6 +12,7 @@
 #   tests/vm.sh --home             only servers behind NAT, as namespaces of the machine (tests/vm/home.sh)
 #   tests/vm.sh --debian 13        boots Debian 13 instead of 12
 #   tests/vm.sh --selinux          boots with SELinux enforcing and runs the parts that Debian's policy permits
+#   tests/vm.sh --selinux-cluster  only a cluster with that machine and a server without SELinux (tests/vm/selinux.sh)
 #   tests/vm.sh --prepare          only installs what is missing and makes the image
 #
 # Needs root, Debian or Ubuntu, and 4 GB of disk. It takes 30 to 80 minutes, or less with
@@ -115,11 +116,12 @@ boot() {
     return "${status:-255}"
 }
 
-release='' shoal='' tests='' only='' debian=12 security='' prepare_only='' node_reboot='' home=''
+release='' shoal='' tests='' only='' debian=12 security='' prepare_only='' outside='' home=''
 while [ $# -gt 0 ]; do
     case $1 in
     --prepare) prepare_only=yes ;;
-    --node-reboot) node_reboot=yes ;;
+    --node-reboot) outside=node_reboot.sh ;;
+    --selinux-cluster) security='security=selinux' outside=selinux.sh ;;
     --home) home=yes ;;
     --debian) debian=${2:?--debian needs a version}; shift ;;
     --selinux) security='security=selinux' only=${only:-compose_project,add_outside,with_networkd,selinux} ;;
@@ -127,7 +129,7 @@ while [ $# -gt 0 ]; do
     --release) release=${2:?--release needs a directory}; shoal=$(echo "$release"/shoal-*-linux-x86_64); shift ;;
     --tests) tests=${2:?--tests needs names}; shift ;;
     --only) only=${2:?--only needs names}; shift ;;
-    *) die "unknown argument $1; there are --shoal FILE, --release DIR, --tests NAMES, --only NAMES, --node-reboot, --home, --debian VERSION, --selinux and --prepare" ;;
+    *) die "unknown argument $1; there are --shoal FILE, --release DIR, --tests NAMES, --only NAMES, --node-reboot, --home, --debian VERSION, --selinux, --selinux-cluster and --prepare" ;;
     esac
     shift
 done
@@ -159,11 +161,11 @@ if [ -n "$home" ]; then
     boot "$job" "${clock[@]}"
     exit
 fi
-if [ -n "$node_reboot" ]; then
-    # The forwarded SSH port exists only in this network namespace.
+if [ -n "$outside" ]; then
+    # The machine is reachable only from this network namespace.
     export -f boot
     export VM_DIR ACCEL MODEL DEFAULT_CPUS security
-    unshare --net bash tests/vm/node_reboot.sh "$job"
+    unshare --net bash "tests/vm/$outside" "$job"
     exit
 fi
 if [ -n "$tests" ]; then

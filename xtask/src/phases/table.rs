@@ -92,6 +92,13 @@ pub(super) const PHASES: &[Phase] = &[
         "vm-reboot",
         "tests/vm.sh --release ${CARGO_TARGET_DIR:-target}/test-dist --node-reboot",
     ),
+    Phase {
+        prerequisites: CI_DEPENDENCIES,
+        ..vm(
+            "vm-selinux",
+            "tests/vm.sh --release ${CARGO_TARGET_DIR:-target}/test-dist --selinux-cluster",
+        )
+    },
     vm(
         "vm-machine",
         "tests/vm/machine.sh ${CARGO_TARGET_DIR:-target}/test-dist/shoal-*-linux-x86_64",

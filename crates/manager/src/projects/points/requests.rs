@@ -179,6 +179,7 @@ impl Control {
         if request.is_data_only && loaded.point.precedes_copy {
             loaded.copy = Some(BTreeMap::new());
         }
+        listed.deployment = loaded.project.deployment.as_ref().map(|own| own.number);
         let saved = loaded.project.services.clone();
         let resumed = match listed.cause {
             _ if request.is_data_only => {
@@ -189,8 +190,6 @@ impl Control {
             PointCause::Restore => Vec::new(),
             _ => stopped::resume(&state, &mut loaded.project),
         };
-
-        listed.deployment = loaded.project.deployment.as_ref().map(|own| own.number);
 
         let running = state
             .restore_of(stack)

@@ -547,14 +547,18 @@ impl Facts {
             .map(|service| &service.spec)
         {
             // Within the project, the same text is often the name of a database or of its user.
-            let is_foreign =
-                self.old.existing.service(&spec.name).is_none() && self.shares_network(spec);
+            let is_own = self.old.existing.service(&spec.name).is_some();
+            let is_foreign = !is_own && self.shares_network(spec);
             for text in environment(spec).iter().chain(spec.labels.values()) {
                 for host in names
                     .services
                     .keys()
                     .chain(names.containers.keys())
-                    .filter(|host| has_host(text, host) || (is_foreign && is_value(text, host)))
+                    .filter(|host| {
+                        has_host(text, host)
+                            || (is_foreign && is_value(text, host))
+                            || (is_own && has_port(text, host))
+                    })
                 {
                     found.insert(format!(
                         "{} connects to {host}: use the service's short name or an alias",
@@ -583,4 +587,29 @@ fn has_host(text: &str, host: &str) -> bool {
             && (after.is_empty() || after.starts_with([':', '/', ',']))
             && !is_user
     })
+}
+
+/// Returns whether a variable's value, or an item of its list, is `host` with a port.
+fn has_port(entry: &str, host: &str) -> bool {
+    let mut items = entry.split(['=', ',']).skip(1);
+    items.any(|item| {
+        item.split_once(':').is_some_and(|(name, port)| {
+            name == host && port.starts_with(|c: char| c.is_ascii_digit())
+        })
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn a_name_with_a_port_is_a_host() {
+        for (text, expected) in [
+            ("ADDR=shop_db:5432", true),
+            ("BROKERS=other:9092,shop_db:9092", true),
+            ("DATABASE=shop_db", false),
+            ("LOGIN=shop_db:secret", false),
+        ] {
+            assert_eq!(super::has_port(text, "shop_db"), expected, "{text}");
+        }
+    }
 }

@@ -19,8 +19,14 @@ pub(crate) fn wait(state: &State, name: &str, home: NodeId, problem: &str) -> St
     let has_replica = state
         .volume(name)
         .is_some_and(|volume| replica_nodes(volume).next().is_some());
-    let remedy = if has_replica && self::problem(state, home).is_some() {
+    let is_lost = self::problem(state, home).is_some();
+    let has_backup = state
+        .backup_record(name)
+        .is_some_and(|own| own.body.last.is_some());
+    let remedy = if is_lost && has_replica {
         "To continue on its replica: shoal volume failover"
+    } else if is_lost && has_backup {
+        "To continue with its last backup: shoal volume restore --from latest"
     } else {
         "To start without the data: shoal volume release"
     };

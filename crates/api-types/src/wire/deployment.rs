@@ -31,6 +31,8 @@ object! {
         follows_restore: bool = "FollowsRestore" omitempty;
         /// When a restore or a failover last discarded writes to a volume of the project.
         rewound_at: Option<Time> = "RewoundAt" omitempty;
+        /// The volumes that have returned to data from before the last migrations.
+        unmigrated: Vec<String> = "Unmigrated" omitempty;
         follows_git: bool = "FollowsGit" omitempty;
         /// The project gets automatic updates from Git or of its images.
         has_updates: bool = "AutomaticUpdates" omitempty;

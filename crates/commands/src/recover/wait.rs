@@ -5,6 +5,7 @@ use std::time::Duration;
 use shoal_api_types::{client::Client, wire::RecoveryPlan};
 use shoal_project::{
     model::event::{Fraction, ProgressLines as _},
+    ops::migrations,
     run::{ready, wait::Wait},
 };
 
@@ -30,16 +31,13 @@ pub(super) async fn until_settled(
         timeout = timeout.min(SHORT_TIMEOUT);
     }
 
-    problems.extend(
-        ready::until_running(
-            &Session::bare(api).engine(),
-            &plan.services,
-            is_drill,
-            timeout,
-            &mut board,
-        )
-        .await?,
-    );
+    let (cx, ids) = (&Session::bare(api).engine(), &plan.services);
+    // A drill does not start everything, and its migrations could reach a real database.
+    problems.extend(if is_drill {
+        ready::until_running(cx, ids, true, timeout, &mut board).await?
+    } else {
+        Box::pin(migrations::until_working(cx, ids, timeout, &mut board)).await?
+    });
     Ok(problems)
 }
 

@@ -92,6 +92,7 @@ impl Control {
         let restore = Restore {
             name: name.clone(),
             source: point.source(&request.source),
+            data_at: Some(point.time()),
             node: Some(node),
         };
         let id = Id::from_random(rand::random());

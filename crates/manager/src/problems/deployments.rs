@@ -1,16 +1,22 @@
-//! Deployments that have detached data.
+//! Deployments that have detached data, and those whose migrations a restore has taken back.
 
 use super::{
     findings::{Findings, quoted},
     problem::ProblemKind,
+    volumes::list,
 };
-use crate::projects::deployments::data;
+use crate::projects::{
+    deployments::{data, unmigrated_volumes},
+    follow,
+};
 
 pub(super) fn check(findings: &mut Findings<'_>) {
     let state = findings.state;
     let stacks = state.projects().map(|own| own.name.as_str());
     // `stack rm` leaves all volumes behind on purpose.
     for stack in stacks.filter(|stack| state.services_in_stack(stack).next().is_some()) {
+        lost_migrations(findings, stack);
+
         let entries = data::entries(state, stack);
         for entry in entries
             .iter()
@@ -30,4 +36,27 @@ pub(super) fn check(findings: &mut Findings<'_>) {
             stack.clone_into(&mut finding.problem.stack);
         }
     }
+}
+
+fn lost_migrations(findings: &mut Findings<'_>, stack: &str) {
+    let state = findings.state;
+    let volumes = unmigrated_volumes(state, stack);
+    if volumes.is_empty() {
+        return;
+    }
+
+    let message = format!(
+        "a restore or failover has returned {} to data from before the last migrations, so the services may \
+         fail on it. A deployment runs them again. To use the release of that data instead, run shoal deploy --rollback",
+        list(&volumes)
+    );
+    let follows_git = follow::of(state, stack)
+        .is_some_and(|own| own.git.is_some() && follow::pause_of(state, own).is_none());
+    let command = if follows_git {
+        format!("shoal project -p {} sync", quoted(stack))
+    } else {
+        format!("shoal deploy --project-name {}", quoted(stack))
+    };
+    let finding = findings.add(ProblemKind::MigrationsLost, stack, &message, command);
+    stack.clone_into(&mut finding.problem.stack);
 }

@@ -87,6 +87,7 @@ kinds! {
     ReplicaLagging: "replica_lagging", "volume", critical false;
     FailoverUnavailable: "failover_unavailable", "volume", critical false;
     DatabaseUnmounted: "database_unmounted", "service", critical false;
+    MigrationsLost: "migrations_lost", "stack", critical false;
     DataDetached: "data_detached", "volume", critical false;
     VolumeCopyUnused: "volume_copy_unused", "volume", critical false;
     LimitIgnored: "limit_ignored", "node", critical false;

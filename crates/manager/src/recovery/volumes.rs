@@ -162,6 +162,7 @@ pub(super) fn start(
             volume: name.to_owned(),
             snapshot: backup.id.clone(),
         },
+        data_at: Some(backup.time),
         node: None,
     };
     let change = start_restore(state, &restore, volume.id, now);

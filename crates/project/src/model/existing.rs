@@ -26,6 +26,8 @@ pub struct Existing {
     pub completed: BTreeSet<String>,
     /// The names of the services that have already run for this release.
     pub settled: BTreeSet<String>,
+    /// A restore or a failover has taken back what the migrations did.
+    pub lacks_migrations: bool,
     /// The names of the services of a stopped project.
     pub stopped: BTreeSet<String>,
 }

@@ -41,6 +41,8 @@ pub struct History {
     pub unfinished: Option<Lease>,
     /// The newest record is the return to a restore point.
     pub follows_restore: bool,
+    /// The volumes that have returned to data from before the last migrations.
+    pub unmigrated: Vec<String>,
     pub follows_git: bool,
     /// The project follows Git or its images.
     pub has_updates: bool,

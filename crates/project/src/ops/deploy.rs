@@ -250,6 +250,7 @@ pub(super) async fn propose(
     };
     let (pins, completed) = tokio::try_join!(pins, completed::find(cx, existing))?;
     prepared.survey.existing.completed = completed;
+    prepared.survey.existing.lacks_migrations = !prepared.survey.history.unmigrated.is_empty();
     if let Some(since) = cx.caller.job().and_then(Job::applied_since) {
         prepared.is_resumed = true;
         pin::check_pullable(cx, &prepared.desired, &prepared.survey.existing).await?;
@@ -261,6 +262,7 @@ pub(super) async fn propose(
         .files
         .iter()
         .any(|files| files.is_live_commit)
+        && !prepared.survey.existing.lacks_migrations
     {
         prepared.survey.existing.settled = prepared
             .desired

@@ -128,6 +128,20 @@ pub async fn plan(
     cx: &Context,
     name: &str,
     images: &Images,
+    options: Options,
+    consent: &Safety,
+) -> Result<Proposal> {
+    let tags: BTreeSet<_> = images.values().map(|image| tag_of(image)).collect();
+    let cause = human::ellipsis(&format!("update {}", Vec::from_iter(tags).join(" ")), 100);
+    plan_with(cx, name, images, cause, options, consent).await
+}
+
+/// Like [`plan`], with the `cause` for the project's history.
+pub(super) async fn plan_with(
+    cx: &Context,
+    name: &str,
+    images: &Images,
+    cause: String,
     mut options: Options,
     consent: &Safety,
 ) -> Result<Proposal> {
@@ -162,9 +176,8 @@ pub async fn plan(
     let scope = recipe::SCOPES
         .iter()
         .find(|(text, _)| *text == recipe.restore_points);
-    let tags: BTreeSet<_> = images.values().map(|image| tag_of(image)).collect();
     let source = Source {
-        cause: human::ellipsis(&format!("update {}", Vec::from_iter(tags).join(" ")), 100),
+        cause,
         scope: scope.map(|(_, scope)| *scope).unwrap_or_default(),
         stored,
         recipe,

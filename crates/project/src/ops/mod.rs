@@ -10,6 +10,7 @@ pub mod deploy;
 pub mod follow;
 pub mod images;
 pub mod maintenance;
+pub mod migrations;
 pub mod preview;
 pub mod remove;
 pub mod rename;

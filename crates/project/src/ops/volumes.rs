@@ -43,6 +43,16 @@ pub async fn check_restore(
         ));
     }
 
+    for (name, _) in projects
+        .iter()
+        .filter(|(_, own)| !own.unmigrated.is_empty())
+    {
+        cx.note(format!(
+            "WARNING: the data is older than the last migrations of {name}. Run them again with shoal deploy, \
+             or return to the release of that data with shoal deploy --rollback"
+        ));
+    }
+
     let started = users.iter().filter(|own| !own.is_held());
     let ids: Vec<_> = started.map(|own| own.id.clone()).collect();
     let timeout = Duration::from_secs(DEFAULT_TIMEOUT.into());
@@ -113,7 +123,7 @@ fn stack_of(service: &Service) -> Option<&String> {
 }
 
 /// Returns the stacks of `services` that `shoal deploy` has recorded. Only those have facts.
-async fn projects<'a>(
+pub(super) async fn projects<'a>(
     cx: &Context,
     services: impl Iterator<Item = &'a Service>,
 ) -> Result<Vec<(&'a str, History)>> {

@@ -166,6 +166,7 @@ impl History {
             fork: deployments.fork.map(|status| status.rules()),
             recipe: deployments.recipe,
             follows_restore: deployments.follows_restore,
+            unmigrated: deployments.unmigrated,
             follows_git: deployments.follows_git,
             has_updates: deployments.has_updates,
             has_holds: deployments.has_holds,

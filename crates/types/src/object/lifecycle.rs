@@ -82,6 +82,18 @@ impl Volume {
             .max(is_reclaimed.then_some(self.body.since))
     }
 
+    /// Returns whether the last restore or failover has discarded what was written at `time`.
+    pub fn has_lost_writes_of(&self, time: Timestamp) -> bool {
+        let restore = self.extensions.outcome.as_deref();
+        let restore = restore.filter(|own| own.error.is_none());
+        let replication = self.extensions.replication.as_ref();
+        let failover = replication.and_then(|own| own.last_failover.as_ref());
+
+        let restored = restore.and_then(|own| Some((own.at, own.data_at?)));
+        let last = restored.max(failover.map(|own| (own.at, own.data_at)));
+        last.is_some_and(|(at, data_at)| data_at < time && time < at)
+    }
+
     /// Returns the snapshot that the home must clone before any task starts.
     pub fn pending_promotion(&self) -> Option<SnapshotId> {
         let record = self.extensions.replication.as_ref()?;
@@ -194,6 +206,7 @@ impl Volume {
                 epoch: operation.epoch,
                 at,
                 is_conversion: operation.source == OperationSource::Conversion,
+                data_at: operation.data_at,
                 error,
             }));
         }

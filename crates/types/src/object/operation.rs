@@ -18,6 +18,9 @@ pub struct VolumeOperation {
     /// The node that creates the copy, and then is the home.
     pub node: NodeId,
     pub source: OperationSource,
+    /// The instant of the data that a restore brings back.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub data_at: Option<Timestamp>,
     /// The resulting copy is an image instead of a directory.
     pub is_image: bool,
     pub phase: OperationPhase,
@@ -66,6 +69,9 @@ pub struct OperationOutcome {
     pub epoch: u64,
     pub at: Timestamp,
     pub is_conversion: bool,
+    /// See [`VolumeOperation::data_at`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub data_at: Option<Timestamp>,
     /// `None` if it succeeded.
     pub error: Option<String>,
 }

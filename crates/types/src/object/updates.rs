@@ -98,9 +98,18 @@ pub struct Recipe {
     pub grant: Option<Grant>,
     /// The token that the grant belongs to.
     pub token: Option<Id<kind::Token>>,
+    /// The end of the last deployment that has run migrations.
+    pub migrated_at: Option<Timestamp>,
 }
 
 impl Recipe {
+    /// Returns the services that have `pre_start` steps, or wait for another one to complete.
+    pub fn migrating(&self) -> impl Iterator<Item = &String> {
+        let entries = self.services.iter();
+        let migrating = entries.filter(|(_, own)| !own.migrations.is_empty() || own.has_steps());
+        migrating.map(|(name, _)| name)
+    }
+
     /// Returns the services that depend on `name`, directly or through others. Those that form a
     /// cycle with it are left out, so that no two services wait for each other.
     pub fn dependants(&self, name: &str) -> BTreeSet<String> {
@@ -129,7 +138,8 @@ impl Recipe {
 pub struct RecipeService {
     /// The services that must complete before this one starts.
     pub migrations: Vec<String>,
-    /// The client's JSON. The leader reads only the names in its object `servers`.
+    /// The client's JSON. The leader reads only the names in its object `servers`, and whether
+    /// its array `steps` is empty.
     pub settings: Sensitive,
     /// The image of the last successful deployment.
     pub image: String,
@@ -140,10 +150,17 @@ pub struct RecipeService {
 impl RecipeService {
     /// Returns the dependencies other than migrations.
     pub fn servers(&self) -> Vec<String> {
-        let settings: serde_json::Value =
-            serde_json::from_str(&self.settings.0).unwrap_or_default();
+        let settings = self.settings();
         let servers = settings["servers"].as_object().into_iter().flatten();
         servers.map(|(name, _)| name.clone()).collect()
+    }
+
+    fn has_steps(&self) -> bool {
+        !self.settings()["steps"][0].is_null()
+    }
+
+    fn settings(&self) -> serde_json::Value {
+        serde_json::from_str(&self.settings.0).unwrap_or_default()
     }
 }
 

@@ -258,6 +258,80 @@ fn the_dead_worker_of_two_servers_is_replaced_from_its_backup() {
     assert_eq!(nodes, "node1 node3\n");
 }
 
+/// Each kind of migration creates a file that is named after the release.
+const MIGRATING: &str = "
+name: shop
+x-common: &common
+  image: busybox:1
+  environment: [RELEASE]
+  volumes: ['data:/data']
+  stop_signal: SIGKILL
+  deploy: {update_config: {monitor: 1ms}, placement: {constraints: [node.hostname==node2]}}
+services:
+  migrate: {<<: *common, command: sh -c 'touch /data/awaited-$$RELEASE'}
+  db:
+    <<: *common
+    command: sleep 1000
+    restart: always
+    depends_on: {migrate: {condition: service_completed_successfully}}
+    pre_start: [{command: sh -c 'touch /data/step-$$RELEASE'}]
+volumes: {data: {}}";
+
+#[test]
+#[ignore = "slow tier: tests/run.sh --full"]
+fn data_from_before_the_last_migrations_gets_them_again() {
+    let servers = &Servers::new(3);
+    let s3 = S3::start(servers.laptop(), Servers::laptop_address());
+    cluster(servers, 2);
+    set_others(servers, 2, "active");
+    fs::write(servers.home().join("compose.yaml"), MIGRATING).unwrap();
+    sh(servers, "RELEASE=1 shoal deploy -yq");
+    back_up(servers, &s3);
+    sh(
+        servers,
+        "RELEASE=2 shoal deploy -yq; shoal backup run _cluster",
+    );
+    let files = || sh(servers, "shoal exec shop_db ls /data | xargs");
+    let (old, new) = ("awaited-1 step-1\n", "awaited-1 awaited-2 step-1 step-2\n");
+    let await_problem = |is_listed: bool| {
+        let status = || servers.try_sh("shoal status --format json").stdout;
+        wait_for("the problem to change", status, |all| {
+            all.contains("migrations_lost") == is_listed
+        });
+    };
+
+    // A person may restore a volume to undo a migration, so only the next deployment repeats it.
+    let output = sh(
+        servers,
+        "shoal volume restore --yes --from latest shop_data 2>&1",
+    );
+    contains_all(&output, &["older than the last migrations of shop"]);
+    assert_eq!(files(), old);
+    await_problem(true);
+    sh(servers, "RELEASE=2 shoal deploy -yq");
+    assert_eq!(files(), new);
+    await_problem(false);
+
+    sh(servers, "shoal backup run; RELEASE=3 shoal deploy -yq");
+    cut_power(servers, 1);
+    sh(servers, &format!("{REPLACE} --yes node2 root@node3"));
+    contains_all(&files(), &["awaited-3", "step-3"]);
+    await_problem(false);
+
+    sh(
+        servers,
+        "sed -i s/node2/node3/ compose.yaml; shoal backup run; RELEASE=4 shoal deploy -yq; shoal backup run _cluster",
+    );
+    for index in 0..3 {
+        servers.server(index).wipe();
+    }
+    sh(
+        servers,
+        "shoal recover --yes --no-packages recovery root@node1 root@node3",
+    );
+    contains_all(&files(), &["awaited-4", "step-4"]);
+}
+
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
 fn a_dead_node_stays_in_the_cluster_while_it_has_the_only_copy_of_a_volume() {

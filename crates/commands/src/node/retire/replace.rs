@@ -8,7 +8,7 @@ use shoal_api_types::{
     client::{Client, Filters},
     wire::{LOGIN_LABEL, Node, NodeRole, NodeState, RetirePlan, RetireRequest},
 };
-use shoal_project::run::ready;
+use shoal_project::{ops::migrations, run::ready};
 
 use super::{
     Options, Retired, context,
@@ -296,8 +296,12 @@ impl Replacement<'_> {
             SHORT_TIMEOUT
         };
         let (ids, mut board) = (Vec::from_iter(services), Board::on_stderr(false));
-        let problems =
-            ready::until_running(&session.engine(), &ids, false, timeout, &mut board).await?;
+        let cx = &session.engine();
+        let problems = if plan.is_down() {
+            Box::pin(migrations::until_working(cx, &ids, timeout, &mut board)).await?
+        } else {
+            ready::until_running(cx, &ids, false, timeout, &mut board).await?
+        };
         match (problems.is_empty(), self.force) {
             (true, _) => {}
             (false, true) => output::note(format!(

@@ -100,6 +100,7 @@ pub(crate) async fn list(
         recipe: super::updates::show_recipe(&state, &caller, stack),
         follows_restore: deployments::follows_restore(&state, stack),
         rewound_at: deployments::data::rewound_at(&state, stack).map(Into::into),
+        unmigrated: deployments::unmigrated_volumes(&state, stack),
         follows_git,
         has_holds: migrate::is_finished(&state, stack),
         has_updates: shoal_manager::projects::follow::is_followed(&state, stack),

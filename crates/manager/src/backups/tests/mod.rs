@@ -348,6 +348,7 @@ fn a_stuck_operation_delays_a_requested_backup_only_briefly() {
             previous_epoch: EPOCH,
             node: node_id(1),
             source: OperationSource::Conversion,
+            data_at: None,
             is_image: true,
             phase: OperationPhase::Stopping,
             overridden: None,

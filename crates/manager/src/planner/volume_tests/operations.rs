@@ -59,6 +59,7 @@ pub(super) fn restore(world: &mut World, name: &str) -> Result<(), VolumeError> 
             volume: name.to_owned(),
             snapshot: "0123abcd".to_owned(),
         },
+        data_at: None,
         node: None,
     };
     let id = Id::from_random([name.as_bytes()[0]; 17]);

@@ -142,7 +142,7 @@ fn end(
     let earlier_recipe = newest
         .as_ref()
         .and_then(|record| record.extensions.recipe.clone());
-    let recipe = match outcome {
+    let mut recipe = match outcome {
         Outcome::Deployed(_) => super::recipe::after(
             state,
             &lease.name,
@@ -151,6 +151,9 @@ fn end(
         ),
         _ => earlier_recipe.clone(),
     };
+    if let (Outcome::Deployed(_), Some(recipe)) = (outcome, &mut recipe) {
+        super::migrations::record(state, &lease.name, recipe, report, now);
+    }
     let earlier_facts = newest
         .as_ref()
         .and_then(|record| record.extensions.facts.clone());

@@ -15,6 +15,7 @@ pub mod events;
 pub mod facts;
 mod history;
 mod lease;
+mod migrations;
 mod promotion;
 pub mod recipe;
 mod records;
@@ -25,6 +26,7 @@ mod tests;
 pub use self::{
     history::{Outcome, Report, follows_restore, history},
     lease::{deployer, is_running},
+    migrations::unmigrated_volumes,
     promotion::promotion,
     records::{add_logins, record_of, records},
 };

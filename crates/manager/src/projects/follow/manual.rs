@@ -263,12 +263,24 @@ pub(super) fn sync(
     } else if let Some(open) = &mut attempt {
         // This ends the backoff.
         (open.errors, open.error) = (0, String::new());
+    } else if lacks_migrations(state, stack, following) {
+        attempt = Some(Attempt {
+            is_forced: true,
+            ..attempt::new(Revision::Commit(following.head.clone()), now)
+        });
     }
     Ok(edit(state, stack, |own| {
         own.attempt = attempt;
         // A check may have been run again.
         own.gate.is_stale = !own.gate.waiting.is_empty();
     }))
+}
+
+/// Returns whether the newest commit is live, on data from before its migrations.
+fn lacks_migrations(state: &State, stack: &str, following: &Following) -> bool {
+    let last = following.last_commit.as_ref();
+    last.is_some_and(|last| is_success(last) && last.same_until == following.head)
+        && !crate::projects::deployments::unmigrated_volumes(state, stack).is_empty()
 }
 
 fn repetition(

@@ -66,6 +66,7 @@ fn start(
         let restore = volumes::Restore {
             name: part.name.clone(),
             source,
+            data_at: None,
             node: Some(part.node),
         };
         let id = Id::from_random(rng.random());

@@ -83,7 +83,7 @@ pub(crate) fn start(
         }
 
         let holder = request.copy.and_then(|all| all.get(name)).unwrap_or(name);
-        let mut restore = volume_request(state, name, holder, source);
+        let mut restore = volume_request(state, name, holder, source, request.point.at);
         // After `project rm --volumes`, only the backup knows the path of a host directory.
         let saved = request.backup.and_then(|backup| backup.volume(name));
         if let Some(saved) =
@@ -170,6 +170,7 @@ fn volume_request(
     name: &str,
     holder: &str,
     source: &PointSource,
+    data_at: Timestamp,
 ) -> volumes::Restore {
     let volume = holder.to_owned();
     let (source, node) = match source.clone() {
@@ -195,7 +196,12 @@ fn volume_request(
     // The volume stays on its home, so the snapshot's node may be drained.
     let home = state.volume(&name).and_then(|record| record.body.home);
     let node = node.map(|holder| home.unwrap_or(holder));
-    volumes::Restore { name, source, node }
+    volumes::Restore {
+        name,
+        source,
+        data_at: Some(data_at),
+        node,
+    }
 }
 
 fn started_part(before: &State, after: &State, name: &str) -> Option<RestoredVolume> {

@@ -95,6 +95,7 @@ fn conversion(
         previous_epoch: volume.body.epoch,
         node: home,
         source: OperationSource::Conversion,
+        data_at: None,
         is_image: true,
         phase: OperationPhase::Staging,
         overridden: None,

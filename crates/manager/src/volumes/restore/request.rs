@@ -31,6 +31,8 @@ use crate::{
 pub(crate) struct Restore {
     pub(crate) name: String,
     pub(crate) source: OperationSource,
+    /// The instant of the source's data.
+    pub(crate) data_at: Option<Timestamp>,
     /// `None` selects the node that has the volume, or else one that suits its services.
     pub(crate) node: Option<NodeId>,
 }
@@ -72,6 +74,7 @@ pub(crate) fn start_restore(
             previous_epoch: volume.body.epoch,
             node: node.id,
             source: request.source.clone(),
+            data_at: request.data_at,
             is_image,
             phase: OperationPhase::Staging,
             overridden: None,

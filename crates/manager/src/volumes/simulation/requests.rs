@@ -93,6 +93,7 @@ impl World {
         let request = Restore {
             name: name.to_owned(),
             source,
+            data_at: None,
             node,
         };
         let id = Id::from_random(self.rng.random());

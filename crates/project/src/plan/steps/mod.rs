@@ -240,8 +240,8 @@ impl<'a> Planner<'a> {
         }
 
         let revision = old.and_then(|old| old.spec.labels.get(pre_start::LABEL));
-        let runs_steps = !service.pre_start.is_empty()
-            && revision != submission.spec.labels.get(pre_start::LABEL);
+        let is_new = revision != submission.spec.labels.get(pre_start::LABEL);
+        let runs_steps = !service.pre_start.is_empty() && (is_new || existing.lacks_migrations);
         if runs_steps {
             self.plan.steps.push(Step::PreStart(submission.clone()));
         }

@@ -357,23 +357,29 @@ pub(crate) fn is_restorable(state: &State, secret: &Secret) -> bool {
     lease.is_some_and(|lease| lease.body.renewed_at.is_some())
 }
 
-/// Hides the values of the stack's secret variables in `texts`.
+/// Hides the stack's secret variables, and the secret files that it has or uses, in `texts`.
 pub fn mask<'a>(state: &State, stack: &str, texts: impl IntoIterator<Item = &'a mut String>) {
     // Shorter values also occur in unrelated text.
     const MASK: &str = "******";
 
+    let services = state.services_in_stack(stack);
+    let used: BTreeSet<_> = services
+        .flat_map(|own| own.spec.references().map(|file| file.id))
+        .collect();
     let own = state.list::<kind::Secret>().filter(|secret| {
-        stack_of(&secret.labels) == Some(stack) || pattern_for(secret, stack).is_some()
-    });
-    let own = own.filter(|secret| {
-        secret
-            .extensions
-            .variable
-            .as_ref()
-            .is_some_and(|settings| !settings.is_plain)
+        stack_of(&secret.labels) == Some(stack)
+            || pattern_for(secret, stack).is_some()
+            || used.contains(&secret.id.erase())
     });
     let mut values: Vec<_> = own
-        .filter_map(|secret| variable::value(&secret.body))
+        .filter(|secret| {
+            secret
+                .extensions
+                .variable
+                .iter()
+                .all(|settings| !settings.is_plain)
+        })
+        .filter_map(|secret| Some(variable::value(&secret.body)?.trim()))
         .collect();
     values.retain(|value| value.len() >= MASK.len());
     values.sort_by_key(|value| std::cmp::Reverse(value.len()));

@@ -184,3 +184,24 @@ fn no_other_secret_can_stand_for_a_variable() {
         assert_eq!(validate(&state, None, &spec).is_ok(), is_valid);
     }
 }
+
+/// A deployment without the project's files does not know their content, so its client cannot mask it.
+#[test]
+fn the_secret_files_of_a_stack_are_masked() {
+    let mut state = cluster();
+    let content = shoal_types::object::File::new("hunter22\n");
+    let mut secret = Secret::new(SecretId::from_random([1; 17]), "shop_password", content);
+    secret
+        .labels
+        .insert(STACK_LABEL.to_owned(), "shop".to_owned());
+    apply(&mut state, vec![Change::create_named(secret)]);
+
+    for (stack, expected) in [
+        ("shop", "login with ******"),
+        ("blog", "login with hunter22"),
+    ] {
+        let mut text = "login with hunter22".to_owned();
+        mask(&state, stack, [&mut text]);
+        assert_eq!(text, expected);
+    }
+}

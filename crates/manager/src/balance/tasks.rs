@@ -5,6 +5,7 @@ use std::sync::Arc;
 use shoal_raft_store::State;
 use shoal_types::{
     Desired, NodeId, TaskState, Timestamp,
+    behavior::Behavior,
     object::{Node, Service, Task, kind},
     spec::{NodeSpec, RestartCondition, stack_of},
 };
@@ -27,13 +28,20 @@ pub(crate) struct Mobility {
     pub(crate) is_automatic: bool,
 }
 
+fn behavior<'a>(state: &'a State, service: &Service) -> Option<&'a Behavior> {
+    let facts = facts::of(state, stack_of(&service.spec.labels)?)?;
+    Some(&facts.services.get(&service.spec.name)?.behavior)
+}
+
+/// Returns whether the tasks were seen to write files outside volumes, which a move would discard.
+pub(crate) fn has_local_data(state: &State, service: &Service) -> bool {
+    behavior(state, service).is_some_and(|seen| seen.has_local_data == Some(true))
+}
+
 /// Returns `None` if a move could lose data.
 pub(crate) fn mobility(state: &State, service: &Service) -> Option<Mobility> {
-    let spec = &service.spec;
-    let facts = stack_of(&spec.labels).and_then(|stack| facts::of(state, stack));
-    let seen = facts.and_then(|facts| Some(&facts.services.get(&spec.name)?.behavior));
-    let has_local_data = seen.and_then(|seen| seen.has_local_data);
-    if has_local_data == Some(true) || !relief::is_stateless(state, service) {
+    let (spec, seen) = (&service.spec, behavior(state, service));
+    if has_local_data(state, service) || !relief::is_stateless(state, service) {
         return None;
     }
 
@@ -46,7 +54,8 @@ pub(crate) fn mobility(state: &State, service: &Service) -> Option<Mobility> {
     let is_worker = !is_public
         && seen.is_some_and(|seen| seen.listens == Some(false))
         && spec.task.restart.condition == RestartCondition::Any;
-    let is_known = has_local_data.is_some() || service.replicas() > Some(1);
+    let is_known =
+        seen.is_some_and(|seen| seen.has_local_data.is_some()) || service.replicas() > Some(1);
     Some(Mobility {
         overlaps,
         is_automatic: is_known && (overlaps || is_worker),

@@ -290,8 +290,9 @@ impl Rebalancer {
             return None;
         }
 
-        let replicas = relief::settled_replicas(state, service)
-            .filter(|_| relief::is_movable(state, service))?;
+        let replicas = relief::settled_replicas(state, service).filter(|_| {
+            relief::is_movable(state, service) && !balance::tasks::has_local_data(state, service)
+        })?;
         let spread = Spread::new(index, service, replicas.first()?);
         let mut targets = spread.targets();
         targets.retain(|node| self.is_reliable(state, service, node, now));

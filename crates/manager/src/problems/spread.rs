@@ -8,6 +8,7 @@ use super::{
     tasks::is_running,
 };
 use crate::{
+    balance::tasks::has_local_data,
     orchestrate::relief::{is_movable, original, should_spread},
     schedule::{NodeIndex, Spread, is_healthy},
 };
@@ -46,7 +47,9 @@ pub(super) fn check(findings: &mut Findings<'_>) {
         let Some(target) = targets.iter().find(|node| node.id != host.id) else {
             continue;
         };
-        let cause = if is_movable(state, service) {
+        let cause = if has_local_data(state, service) {
+            "they write files outside volumes, which an update discards"
+        } else if is_movable(state, service) {
             "automatic moves have failed or must wait"
         } else {
             "only an update moves them, because they have anonymous volumes or may not overlap"
@@ -57,10 +60,12 @@ pub(super) fn check(findings: &mut Findings<'_>) {
             node_name(state, host),
             node_name(state, target)
         );
-        let command = format!(
-            "shoal service update --force {}",
-            quoted(&service.spec.name)
-        );
+        let verb = if has_local_data(state, service) {
+            "ps"
+        } else {
+            "update --force"
+        };
+        let command = format!("shoal service {verb} {}", quoted(&service.spec.name));
         findings
             .add_service(
                 ProblemKind::ReplicasConcentrated,

@@ -28,7 +28,7 @@ fn service(project: u8, role: &str) -> ServiceSpec {
     };
     let mut spec = spec(
         &format!("p{project}_{role}"),
-        1,
+        if role.ends_with('s') { 3 } else { 1 },
         VolumePolicy::Follow,
         volumes,
     );
@@ -49,7 +49,8 @@ fn service(project: u8, role: &str) -> ServiceSpec {
     spec
 }
 
-/// Deploys projects. A `cache` is seen to listen, and a `store` to write outside a volume.
+/// Deploys projects. A role in the plural has three replicas. A `cache` is seen to listen, and a
+/// `store` to write outside a volume.
 fn deploy(world: &mut World, projects: u8, roles: &[&str]) {
     for project in 0..projects {
         let mut facts = Facts::default();
@@ -57,7 +58,7 @@ fn deploy(world: &mut World, projects: u8, roles: &[&str]) {
             let behavior = Behavior {
                 is_running: true,
                 listens: Some(*role == "cache"),
-                has_local_data: Some(*role == "store"),
+                has_local_data: Some(role.starts_with("store")),
                 ..Behavior::default()
             };
             facts.services.insert(
@@ -127,6 +128,15 @@ fn first_move(world: &mut World) -> Arc<Task> {
         .tasks()
         .find(|task| task.extensions.relieves.is_some());
     Arc::clone(new.expect("a task moves"))
+}
+
+#[test]
+fn replicas_that_write_outside_volumes_do_not_spread() {
+    let mut world = crowded(1, &["stores", "workers"]);
+    rest(&mut world);
+
+    assert_eq!(running(&world, &["stores"]), [3, 0, 0]);
+    assert_eq!(running(&world, &["workers"]), [1, 1, 1]);
 }
 
 #[test]

@@ -1,5 +1,9 @@
 //! Deployments that have detached data, and those whose migrations a restore has taken back.
 
+use std::collections::BTreeSet;
+
+use shoal_types::{object::kind, spec::stack_of};
+
 use super::{
     findings::{Findings, quoted},
     problem::ProblemKind,
@@ -12,11 +16,15 @@ use crate::projects::{
 
 pub(super) fn check(findings: &mut Findings<'_>) {
     let state = findings.state;
+    let records = state.list::<kind::Deployment>();
+    let deployed: BTreeSet<_> = records.filter_map(|own| stack_of(&own.labels)).collect();
+    for stack in deployed {
+        lost_migrations(findings, stack);
+    }
+
     let stacks = state.projects().map(|own| own.name.as_str());
     // `stack rm` leaves all volumes behind on purpose.
     for stack in stacks.filter(|stack| state.services_in_stack(stack).next().is_some()) {
-        lost_migrations(findings, stack);
-
         let entries = data::entries(state, stack);
         for entry in entries
             .iter()

@@ -284,12 +284,12 @@ fn data_from_before_the_last_migrations_gets_them_again() {
     let s3 = S3::start(servers.laptop(), Servers::laptop_address());
     cluster(servers, 2);
     set_others(servers, 2, "active");
-    fs::write(servers.home().join("compose.yaml"), MIGRATING).unwrap();
-    sh(servers, "RELEASE=1 shoal deploy -yq");
+    fs::write(servers.home().join("shop.yaml"), MIGRATING).unwrap();
+    sh(servers, "RELEASE=1 shoal deploy -yqf shop.yaml");
     back_up(servers, &s3);
     sh(
         servers,
-        "RELEASE=2 shoal deploy -yq; shoal backup run _cluster",
+        "RELEASE=2 shoal deploy -yqf shop.yaml; shoal backup run _cluster",
     );
     let files = || sh(servers, "shoal exec shop_db ls /data | xargs");
     let (old, new) = ("awaited-1 step-1\n", "awaited-1 awaited-2 step-1 step-2\n");
@@ -301,18 +301,18 @@ fn data_from_before_the_last_migrations_gets_them_again() {
     };
 
     // A person may restore a volume to undo a migration, so only the next deployment repeats it.
-    let output = sh(
-        servers,
-        "shoal volume restore --yes --from latest shop_data 2>&1",
-    );
+    let output = sh(servers, "shoal volume restore --from latest shop_data 2>&1");
     contains_all(&output, &["older than the last migrations of shop"]);
     assert_eq!(files(), old);
     await_problem(true);
-    sh(servers, "RELEASE=2 shoal deploy -yq");
+    sh(servers, "RELEASE=2 shoal deploy -yqf shop.yaml");
     assert_eq!(files(), new);
     await_problem(false);
 
-    sh(servers, "shoal backup run; RELEASE=3 shoal deploy -yq");
+    sh(
+        servers,
+        "shoal backup run; RELEASE=3 shoal deploy -yqf shop.yaml",
+    );
     cut_power(servers, 1);
     sh(servers, &format!("{REPLACE} --yes node2 root@node3"));
     contains_all(&files(), &["awaited-3", "step-3"]);
@@ -320,7 +320,7 @@ fn data_from_before_the_last_migrations_gets_them_again() {
 
     sh(
         servers,
-        "sed -i s/node2/node3/ compose.yaml; shoal backup run; RELEASE=4 shoal deploy -yq; shoal backup run _cluster",
+        "sed -i s/node2/node3/ shop.yaml; shoal backup run; RELEASE=4 shoal deploy -yqf shop.yaml; shoal backup run _cluster",
     );
     for index in 0..3 {
         servers.server(index).wipe();

@@ -161,3 +161,35 @@ fn a_wrong_key_branch_directory_or_grant_follows_nothing() {
     assert_eq!(shoal(&host, "service ls -q"), "");
     refused(&try_shoal(&host, SYNC), "follows nothing");
 }
+
+#[test]
+fn a_sync_repeats_the_migration_that_a_restore_has_taken_back() {
+    let (host, git, _) = start();
+    let release = |version| compose(version).replace("echo migration ", "touch /data/schema");
+    publish(&git, &release("1"));
+    git.follow(&host, "shop", "#main:shop", &ALLOW)
+        .success("follow");
+    let (target, recovery) = (host.path("backups"), host.path("recovery"));
+    std::fs::create_dir(&target).unwrap();
+    shoal(
+        &host,
+        &format!("backup init {target} --recovery-file {recovery}"),
+    );
+    shoal(&host, "backup run");
+    publish(&git, &release("2"));
+    shoal(&host, SYNC);
+
+    shoal(&host, "volume restore --from latest shop_data");
+    refused(
+        &try_shoal(&host, "exec shop_web ls /data/schema2"),
+        "No such file",
+    );
+    wait_problem(&host, SYNC);
+
+    shoal(&host, SYNC);
+    shoal(&host, "exec shop_web ls /data/schema2");
+    let kinds = || try_shoal(&host, "status --format {{.Kind}}").stdout;
+    wait_for("the problem to end", kinds, |all| {
+        !all.contains("migrations_lost")
+    });
+}

@@ -103,7 +103,25 @@ async fn of_data(cx: &Context, survey: &Survey, saved: &[ServiceSpec]) -> Result
         let current = survey.existing.service(&spec.name)?;
         Some(with_volumes_of(spec.clone(), Some(current)))
     });
-    (view.before, view.records) = (writers.collect(), &[]);
+    view.before = writers.collect();
+
+    // The order of the deployments shows whether a rebuilt image is the newer one. An image that no
+    // record has any more precedes them all.
+    let recorded = &survey.history.records;
+    let is_recorded = |old: &&ServiceSpec| {
+        let mut specs = recorded.iter().flat_map(|record| &record.services);
+        specs.any(|spec| spec.image() == old.image())
+    };
+    let forgotten = Record {
+        services: saved
+            .iter()
+            .filter(|old| !is_recorded(old))
+            .cloned()
+            .collect(),
+        ..Record::default()
+    };
+    let records = [&[forgotten], &recorded[..]].concat();
+    (view.records, view.is_release) = (&records, true);
 
     let mut found = hazards::of(cx, &survey.stack(), view).await?;
     found.retain(|own| {

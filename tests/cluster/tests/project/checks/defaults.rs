@@ -206,6 +206,20 @@ fn an_emptied_secret_and_the_secrets_of_another_environment_need_consent_once() 
 }
 
 #[test]
+fn earlier_data_under_a_later_build_of_the_same_tag_is_no_downgrade() {
+    let host = &with_images(Host::local());
+    let points = ("name: shop", "name: shop\nx-restore-points: all");
+    deploy(host, &[points], "--yes").success("deploy");
+    write_in_web(host, "echo first >/uploads/row");
+    build(host, "site:1", &format!("{SITE}\nENV RELEASE=2"));
+    deploy(host, &[points], "--yes").success("deploy");
+    write_in_web(host, "echo second >/uploads/row");
+
+    run(host, "project restore --yes --data-only");
+    write_in_web(host, "grep first /uploads/row && test $RELEASE = 2");
+}
+
+#[test]
 fn a_restore_returns_no_rotated_key_through_any_client() {
     let host = &with_images(Host::local());
     let points = ("name: shop", "name: shop\nx-restore-points: all");

@@ -145,7 +145,7 @@ pub(crate) struct Terminal;
 impl Reporter for Terminal {
     fn report(&self, event: Event<'_>) -> Result {
         match event {
-            Event::Line(text) => line(text)?,
+            Event::Line(text) => line(advice::complete(text))?,
             Event::Note(text) => note(text),
             Event::Identified(caller) => crate::token::warn_of_expiry(caller),
             Event::Lost(_) | Event::Refused(_) => {}

@@ -32,8 +32,9 @@ pub(super) fn check(findings: &mut Findings<'_>) {
         {
             let message = format!(
                 "a deployment has detached data in it from {}. To use that data again, revert the \
-                 change or run shoal deploy --rollback. If you no longer need it, accept the change",
-                entry.service
+                 change or run shoal deploy -p {} --rollback. If you no longer need it, accept the change",
+                entry.service,
+                quoted(stack)
             );
             let command = format!(
                 "shoal deploy --project-name {} --accept detach:{}",
@@ -55,15 +56,16 @@ fn lost_migrations(findings: &mut Findings<'_>, stack: &str) {
 
     let message = format!(
         "a restore or failover has returned {} to data from before the last migrations, so the services may \
-         fail on it. A deployment runs them again. To use the release of that data instead, run shoal deploy --rollback",
-        list(&volumes)
+         fail on it. A deployment runs them again. To use the release of that data instead, run shoal deploy -p {} --rollback",
+        list(&volumes),
+        quoted(stack)
     );
     let follows_git = follow::of(state, stack)
         .is_some_and(|own| own.git.is_some() && follow::pause_of(state, own).is_none());
     let command = if follows_git {
         format!("shoal project -p {} sync", quoted(stack))
     } else {
-        format!("shoal deploy --project-name {}", quoted(stack))
+        format!("shoal deploy -p {}", quoted(stack))
     };
     let finding = findings.add(ProblemKind::MigrationsLost, stack, &message, command);
     stack.clone_into(&mut finding.problem.stack);

@@ -9,24 +9,20 @@ use shoal_compose::{
 };
 use shoal_types::unattended::CHECKOUT;
 
-use crate::model::{existing::Existing, stack::Stack};
+use crate::model::existing::Existing;
 
 /// Checks the project after its relative paths have been replaced.
-pub(crate) fn project(loaded: &mut Loaded, stack: &Stack<'_>, existing: &Existing) {
-    // In a checkout, a command without the name would change production instead of a preview.
-    let command = format!("shoal project -p {} env set", stack.0);
+pub(crate) fn project(loaded: &mut Loaded, existing: &Existing) {
     let lacks_values = loaded.report.lacks_env_file || !loaded.report.unset_variables().is_empty();
     if lacks_values
         && loaded.report.check().is_err()
         && loaded.stored().is_empty()
         && !loaded.has_env_file()
     {
-        let hint = format!(
-            "The cluster reads only the repository. If an env file is not there, store it with: {command} --from-file FILE"
-        );
+        let hint = "The cluster reads only the repository. If an env file is not there, store it with: shoal project env set --from-file FILE";
         loaded.report.error(None, hint);
     }
-    variables(loaded, existing, &command);
+    variables(loaded, existing);
     data_files(loaded);
 
     let (project, report) = (&loaded.project, &mut loaded.report);
@@ -61,7 +57,7 @@ fn is_temporary(path: &str) -> bool {
 }
 
 /// Refuses a new variable without a value. Every deployment checks those that services have.
-fn variables(loaded: &mut Loaded, existing: &Existing, command: &str) {
+fn variables(loaded: &mut Loaded, existing: &Existing) {
     let deployed = existing
         .services
         .iter()
@@ -76,7 +72,7 @@ fn variables(loaded: &mut Loaded, existing: &Existing, command: &str) {
         for name in names.iter().filter(|name| !known.contains(name)) {
             if loaded.report.is_unset(name) && find(loaded.stored(), &service, name).is_none() {
                 let message = format!(
-                    "uses {name}, which has no value in the cluster. Store it with {command} {name}, or write ${{{name}:-}} if it may be empty"
+                    "uses {name}, which has no value in the cluster. Store it with shoal project env set {name}, or write ${{{name}:-}} if it may be empty"
                 );
                 loaded.report.problem(&["services", &service], message);
             }
@@ -95,7 +91,7 @@ fn data_files(loaded: &mut Loaded) {
                 continue;
             }
 
-            let message = "is not in the repository. In a checkout that has the file, store it with: shoal project follow --store PATH";
+            let message = "is not in the repository. In a checkout that has the file, store it with: shoal project follow --store PATH. A preview gets no stored files, so commit a placeholder for it";
             loaded.report.problem(&[section, key, "file"], message);
         }
     }

@@ -77,7 +77,7 @@ pub fn translate(loaded: &mut Loaded, facts: &Facts, options: &Options) -> Resul
         .as_ref()
         .is_some_and(|earlier| earlier.is_checkout)
     {
-        checkout::project(loaded, stack, existing);
+        checkout::project(loaded, existing);
     }
     let builds = builds::requests(loaded, options.images);
     let inactive = builds::of_inactive(loaded, options.images);

@@ -193,3 +193,17 @@ fn a_sync_repeats_the_migration_that_a_restore_has_taken_back() {
         !all.contains("migrations_lost")
     });
 }
+
+/// Without the name, the command would roll back the default project of the reader's checkout.
+#[test]
+fn the_advice_of_an_automatic_deployment_names_its_project() {
+    let (host, git, _) = start();
+    git.follow(&host, "shop", "#main:shop", &ALLOW)
+        .success("follow");
+
+    publish(&git, &(compose("faulty") + "x-restore-points: all\n"));
+    let sync = try_shoal(&host, SYNC);
+    let output = sync.stdout + &sync.stderr;
+    contains_all(&output, &["shoal deploy -p shop --rollback --with-data"]);
+    assert!(!output.contains("shoal deploy --rollback"), "{output}");
+}

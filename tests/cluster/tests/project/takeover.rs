@@ -220,7 +220,7 @@ fn a_login_serves_only_its_project_and_its_renewal_pauses_nothing() {
     git.follow(&host, "shop", "", &[]).success("follow");
     fails_with(
         &git.follow(&host, "other", "", &[]),
-        &["shoal project login"],
+        &["shoal project -p other login"],
     );
 
     ok(&format!(

@@ -77,6 +77,8 @@ impl Reporter for Recorder {
 
 /// Deploys the project in the working directory, or the job's images.
 pub fn run(job: Job) -> Report {
+    // The report is read anywhere, often in a checkout whose default project is production.
+    output::advice::set_flags(format!(" -p {}", job.stack));
     let mut session =
         Session::bare(&Client::new(Endpoint::Unix(SOCKET.into())).with_stack(&job.stack));
     session.config = Config::with_logins(&job.logins);
@@ -106,7 +108,7 @@ pub fn run(job: Job) -> Report {
         };
         report.hazards.extend(recorder.losses.take());
         report.is_service_failure = matches!(error.root(), CliError::Service(_));
-        report.error = error.to_string();
+        report.error = output::advice::complete(&error.to_string());
         output::note(&report.error);
     }
     report

@@ -10,6 +10,7 @@ use crate::{
     error::Result,
     model::{
         event::ProgressLines,
+        history::History,
         options::{OnLoss, Options, Rehearsal},
     },
     plan::{images::Images, recipe::Settings, safety::Safety},
@@ -47,7 +48,7 @@ pub async fn until_working(
         let recipe = history.recipe.unwrap_or_default();
         if let Err(error) = repeat(cx, name, &recipe).boxed_local().await {
             failures.push(format!(
-                "{name} lacks its migrations: {}. To run them: shoal deploy --project-name {}",
+                "{name} lacks its migrations: {}. To run them: shoal deploy -p {}",
                 one_line(&error.to_string()),
                 quote_if_needed(name)
             ));
@@ -55,6 +56,16 @@ pub async fn until_working(
     }
     failures.extend(ready::until_running(cx, ids, false, timeout, board).await?);
     Ok(failures)
+}
+
+/// For a restore that a person has chosen.
+pub(super) fn warn_if_lost(cx: &Context, name: &str, history: &History) {
+    if !history.unmigrated.is_empty() {
+        cx.note(format!(
+            "WARNING: the data is older than the last migrations of {name}, so its services may fail. Run them again with \
+             shoal deploy -p {name}, or return to the release of that data with shoal deploy -p {name} --rollback"
+        ));
+    }
 }
 
 async fn repeat(cx: &Context, name: &str, recipe: &Recipe) -> Result {

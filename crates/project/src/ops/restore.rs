@@ -13,6 +13,8 @@ use crate::{
     model::{
         event::{Channel, Fraction, ProgressLines},
         hazard::Hazard,
+        history::History,
+        stack::Stack,
     },
     plan::safety::Safety,
     run::{
@@ -20,6 +22,7 @@ use crate::{
         context::Context,
         ready,
         restore_hazards::{self, Restoration},
+        retry::retry,
         wait::Wait,
     },
 };
@@ -134,6 +137,8 @@ pub async fn apply(
     let way_back =
         format!("To return to the replaced state: shoal project -p {name} restore --undo");
     let working = async {
+        let history = retry(cx, async |_| History::read(cx, &Stack(name)).await).await?;
+        super::migrations::warn_if_lost(cx, name, &history);
         until_running(cx, name, &plan.services, timeout, quiet).await?;
         let concluded = checks::after_change(cx, name, consent, hazards, Some(way_back), quiet);
         let concluded = Box::pin(concluded).await;

@@ -8,7 +8,7 @@ use shoal_api_types::{
     wire::{RestorePlan, Service, VolumeState},
 };
 
-use super::restore::DEFAULT_TIMEOUT;
+use super::{migrations, restore::DEFAULT_TIMEOUT};
 use crate::{
     error::{Error, Result},
     model::{
@@ -43,14 +43,8 @@ pub async fn check_restore(
         ));
     }
 
-    for (name, _) in projects
-        .iter()
-        .filter(|(_, own)| !own.unmigrated.is_empty())
-    {
-        cx.note(format!(
-            "WARNING: the data is older than the last migrations of {name}. Run them again with shoal deploy, \
-             or return to the release of that data with shoal deploy --rollback"
-        ));
+    for (name, history) in &projects {
+        migrations::warn_if_lost(cx, name, history);
     }
 
     let started = users.iter().filter(|own| !own.is_held());

@@ -61,6 +61,16 @@ impl History {
         ))
     }
 
+    /// Returns the warning that follows a restore which has taken back the migrations of `name`.
+    pub(crate) fn lost_migrations(&self, name: &str) -> Option<String> {
+        (!self.unmigrated.is_empty()).then(|| {
+            format!(
+                "WARNING: the data is older than the last migrations of {name}, so its services may fail. Run them again with \
+                 shoal deploy -p {name}, or return to the release of that data with shoal deploy -p {name} --rollback"
+            )
+        })
+    }
+
     /// Describes the files of the live deployment, if its client has recorded them.
     pub fn sources(&self) -> Option<SourceRecord> {
         SourceRecord::parse(&self.recipe.as_ref()?.sources)

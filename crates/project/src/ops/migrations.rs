@@ -10,7 +10,6 @@ use crate::{
     error::Result,
     model::{
         event::ProgressLines,
-        history::History,
         options::{OnLoss, Options, Rehearsal},
     },
     plan::{images::Images, recipe::Settings, safety::Safety},
@@ -56,16 +55,6 @@ pub async fn until_working(
     }
     failures.extend(ready::until_running(cx, ids, false, timeout, board).await?);
     Ok(failures)
-}
-
-/// For a restore that a person has chosen.
-pub(super) fn warn_if_lost(cx: &Context, name: &str, history: &History) {
-    if !history.unmigrated.is_empty() {
-        cx.note(format!(
-            "WARNING: the data is older than the last migrations of {name}, so its services may fail. Run them again with \
-             shoal deploy -p {name}, or return to the release of that data with shoal deploy -p {name} --rollback"
-        ));
-    }
 }
 
 async fn repeat(cx: &Context, name: &str, recipe: &Recipe) -> Result {

@@ -138,7 +138,7 @@ pub async fn apply(
         format!("To return to the replaced state: shoal project -p {name} restore --undo");
     let working = async {
         let history = retry(cx, async |_| History::read(cx, &Stack(name)).await).await?;
-        super::migrations::warn_if_lost(cx, name, &history);
+        cx.notes(history.lost_migrations(name));
         until_running(cx, name, &plan.services, timeout, quiet).await?;
         let concluded = checks::after_change(cx, name, consent, hazards, Some(way_back), quiet);
         let concluded = Box::pin(concluded).await;

@@ -8,7 +8,7 @@ use shoal_api_types::{
     wire::{RestorePlan, Service, VolumeState},
 };
 
-use super::{migrations, restore::DEFAULT_TIMEOUT};
+use super::restore::DEFAULT_TIMEOUT;
 use crate::{
     error::{Error, Result},
     model::{
@@ -44,7 +44,7 @@ pub async fn check_restore(
     }
 
     for (name, history) in &projects {
-        migrations::warn_if_lost(cx, name, history);
+        cx.notes(history.lost_migrations(name));
     }
 
     let started = users.iter().filter(|own| !own.is_held());

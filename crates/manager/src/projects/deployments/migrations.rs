@@ -6,7 +6,7 @@
 use shoal_raft_store::State;
 use shoal_types::{Timestamp, object::Recipe};
 
-use super::{Report, recipe};
+use super::{history::Report, recipe};
 use crate::volumes::sets;
 
 /// Returns the volumes of `stack` whose data precedes the migrations of the live release.

@@ -60,6 +60,7 @@ impl Reading {
 #[test]
 fn the_commands_in_the_manual_work_as_documented() {
     let mut cluster = Cluster::new(2);
+    cluster.keep_default_bridges();
     // The pages also use the Docker CLI.
     let path = env::var_os("PATH").unwrap();
     let docker = env::split_paths(&path).map(|dir| dir.join("docker"));

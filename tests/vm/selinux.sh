@@ -9,7 +9,8 @@ ENFORCING=10.9.0.3
 mkdir "$job"/{backups,bin,guest,plain,shop}
 
 ip link set lo up
-ip link add switch up type bridge
+# Without its own address, a bridge takes another one when a port is removed.
+ip link add switch address 02:00:00:00:00:01 up type bridge
 ip address add 10.9.0.1/24 dev switch
 ip tuntap add guest mode tap
 ip link set guest master switch up
@@ -55,11 +56,12 @@ server=$!
 "$cache/backups/bin/rclone" serve restic --config '' --quiet --addr 10.9.0.1:8000 "$job/backups" &
 target=$!
 finish() {
+    enforcing touch /run/finished || true
     kill "$target"
     # The server shares this machine's cgroups, which only "purge" removes.
     nsenter --target "$(pgrep -P "$server")" --mount --net --pid sh -c 'kill -9 -1; sleep 1; shoal purge' || true
     kill -9 "$server"
-    enforcing touch /run/finished && wait "$machine"
+    wait "$machine"
 }
 trap finish EXIT
 

@@ -63,7 +63,7 @@ fn missing(commands: &[&str], host: &str) -> Vec<String> {
         }
     }
 
-    for word in host_parts(host).chain(["--home", "--node-reboot"]) {
+    for word in host_parts(host).chain(["--home", "--node-reboot", "--selinux-cluster"]) {
         require("tests/vm.sh", word);
     }
     for (step, _) in RELEASE

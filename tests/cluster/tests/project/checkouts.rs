@@ -73,7 +73,7 @@ fn a_repository_cannot_read_the_managers_files() {
     for (text, error) in [
         (
             project(&format!("env_file: {outside}/env")),
-            "project env set --from-file",
+            "project -p shop env set --from-file",
         ),
         (project("env_file: link/env"), "link/env"),
         (format!("include: [{up}/other.yaml]"), "other.yaml"),
@@ -98,7 +98,7 @@ fn a_repository_cannot_read_the_managers_files() {
             project("volumes: ['/checkout:/in:ro']"),
             "temporary checkout",
         ),
-        (project("environment: {A: $PATH}"), "project env set PATH"),
+        (project("environment: {A: $PATH}"), "shop env set PATH"),
     ] {
         git.write("compose.yaml", &text);
         git.push("Read a file of the manager");

@@ -33,8 +33,8 @@ link=\$(ls /sys/class/net | grep -m 1 '^e')
 ip address add $ENFORCING/24 dev "\$link"
 ip link set "\$link" up
 ip route add default via 10.9.0.1
-install -D -m 600 key.pub /root/.ssh/authorized_keys
-restorecon -R /root
+install -D -m 600 key.pub ~root/.ssh/authorized_keys
+restorecon -R ~root
 # Debian's policy discards firewalld's replies, so firewall-cmd cannot open the ports.
 firewall-offline-cmd --add-port=80/tcp --add-port=2377/tcp --add-port=4789-4790/udp
 systemctl start firewalld

@@ -61,7 +61,8 @@ async fn next_change(states: &mut watch::Receiver<Arc<State>>) -> bool {
     is_open
 }
 
-/// Serves one alert until it is removed. A slow receiver delays only its own alert.
+/// Serves one alert until it is removed, or moves to another stack with a rename. [`run`] then starts
+/// a new loop for it. A slow receiver delays only its own alert.
 async fn serve(port: &Port, node: NodeId, alert: Arc<Alert>) -> Id<kind::Alert> {
     let sender = Sender {
         port,
@@ -82,7 +83,8 @@ async fn serve(port: &Port, node: NodeId, alert: Arc<Alert>) -> Id<kind::Alert> 
     loop {
         // A leader's state is complete once it announces its term, so read the term first.
         let leadership = *port.store.leadership().borrow();
-        let Some(stored) = port.store.state().get(alert.id).cloned() else {
+        let stored = port.store.state().get(alert.id).cloned();
+        let Some(stored) = stored.filter(|own| own.body.stack == alert.body.stack) else {
             return alert.id;
         };
         let tick = tick(&port.store.state());
@@ -213,9 +215,12 @@ impl Sender<'_> {
         let stored = store.state().get(self.alert.id).cloned();
         let is_leader = *store.leadership().borrow() == term;
         let (body, announced) = (outbox.notifier.state(), &outbox.announced);
-        let differs =
-            |stored: &Arc<Alert>| stored.body != *body || stored.extensions.announced != *announced;
-        let Some(stored) = stored.filter(|stored| is_leader && differs(stored)) else {
+        let is_due = |stored: &Arc<Alert>| {
+            // After a rename, the outbox would give the alert its old stack back.
+            stored.body.stack == body.stack
+                && (stored.body != *body || stored.extensions.announced != *announced)
+        };
+        let Some(stored) = stored.filter(|stored| is_leader && is_due(stored)) else {
             return;
         };
         let mut alert = Alert::clone(&stored);

@@ -3,7 +3,7 @@
 use std::fs;
 
 use cluster_tests::{
-    Host,
+    Host, Webhook,
     line::{contains_all, load_busybox, refused, shoal, try_shoal},
 };
 
@@ -43,8 +43,14 @@ fn a_renamed_project_keeps_its_data_and_a_way_back() {
     let deploy = |name: &str| try_shoal(host, &format!("deploy --yes -f {file} -p {name}"));
     refused(&deploy("store"), "shoal project -p shop rename store");
 
-    shoal(host, "alert add chat http://127.0.0.1:9/hook --stack shop");
+    let hook = Webhook::start(host.network()).unwrap();
+    let url = format!("http://127.0.0.1:{}/hook", hook.port());
+    shoal(
+        host,
+        &format!("alert add chat {url} --stack shop --deployments"),
+    );
     run(host, "project rename --yes typo");
+    hook.wait("/hook", r#""stack":"typo""#);
     contains_all(&shoal(host, "alert ls"), &["typo"]);
     run(host, "project rename --yes --undo typo");
     contains_all(&shoal(host, "alert ls"), &["shop"]);

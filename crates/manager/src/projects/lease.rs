@@ -81,13 +81,7 @@ pub(crate) fn decide(
             }
             Ok(vec![set_renewal(&lease, Some(now))])
         }
-        LeaseRequest::Release(outcome, report) => {
-            let mut changes = release(state, held()?, outcome, report, now);
-            if held()?.action() == Action::Rename {
-                changes.extend(super::renames::move_alerts(state));
-            }
-            Ok(changes)
-        }
+        LeaseRequest::Release(outcome, report) => Ok(release(state, held()?, outcome, report, now)),
     }
 }
 

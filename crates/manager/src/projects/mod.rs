@@ -12,7 +12,6 @@ pub mod lease;
 pub mod logins;
 pub mod migrate;
 pub mod points;
-mod renames;
 pub mod settle;
 mod stack_record;
 pub mod stacks;

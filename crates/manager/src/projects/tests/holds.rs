@@ -1,8 +1,13 @@
+use std::time::Duration;
+
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng, seq::IndexedRandom as _};
 use shoal_raft_store::{Change, Command};
 use shoal_types::{
     ServiceId, Version,
-    object::project::{Action, Held, Hold, Migration, RenamePhase},
+    object::{
+        Alert, AlertFormat, AlertState, Sensitive,
+        project::{Action, Held, Hold, Migration, RenamePhase},
+    },
     spec::{PortConfig, Protocol, PublishMode, Route, ServiceSpec},
 };
 
@@ -109,6 +114,36 @@ fn each_state_of_a_rename_has_a_way_out_and_keeps_the_only_copy() {
             steps.contains("undoing"),
             "{steps}"
         );
+    }
+}
+
+#[test]
+fn alerts_move_in_the_command_that_completes_a_rename_or_its_undo() {
+    let mut world = World::new();
+    let ids = ["shop", "other"].map(|stack| {
+        let body = AlertState {
+            url: Sensitive::default(),
+            format: AlertFormat::Json,
+            stack: stack.to_owned(),
+            interval: Duration::ZERO,
+            notices: Vec::new(),
+            failure: None,
+        };
+        let id = world.id();
+        world.apply([Change::create_named(Alert::new(id, stack, body))]);
+        id
+    });
+
+    for (steps, expected) in [
+        ("hold store_1 copying, hold shop_1 copying", "shop"),
+        ("hold store_1 copied", "shop"),
+        ("start store_1", "store"),
+        ("hold store_1 undoing", "store"),
+        ("start shop_1", "shop"),
+    ] {
+        world.steps(steps);
+        let stacks = ids.map(|id| world.state.get(id).unwrap().body.stack.as_str());
+        assert_eq!(stacks, [expected, "other"], "{steps}");
     }
 }
 

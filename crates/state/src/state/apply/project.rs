@@ -3,7 +3,7 @@
 use shoal_types::{
     Id, Timestamp, Version,
     object::{
-        AnyNamed, Kind, Project, StackRemoval, kind,
+        Alert, AnyNamed, Kind, Project, StackRemoval, kind,
         project::{Hold, ProjectField, ProjectState},
     },
     spec::STACK_LABEL,
@@ -41,8 +41,23 @@ pub(super) fn settle(tx: &mut Transaction<'_>, stack: &str) {
     };
     for (name, next) in hold.settle(stack, &|name| tx.members_under(&hold, name)) {
         if stored_hold(tx, name).as_ref() == Some(&hold) {
+            if let Some(Hold::Renamed { to, .. }) = &next {
+                move_alerts(tx, name, to);
+            }
             set_hold(tx, name, next);
         }
+    }
+}
+
+/// An alert for the old name of a project would stay silent, and look as if nothing were wrong.
+fn move_alerts(tx: &mut Transaction<'_>, from: &str, to: &str) {
+    let alerts = tx.list::<kind::Alert>();
+    let alerts = alerts.filter(|alert| alert.body.stack == from);
+    for before in alerts.cloned().collect::<Vec<_>>() {
+        let mut after = Alert::clone(&before);
+        (after.body.stack, after.meta) = (to.to_owned(), tx.updated(&before.meta));
+        let before = AnyNamed::Alert(before);
+        tx.set(ObjectChange::named(Some(before), Some(after.into())));
     }
 }
 

@@ -53,7 +53,7 @@ pub(crate) fn trust(pull: &PullRequest, git: &FollowedGit) -> Trust {
 }
 
 /// Returns the command that creates the preview of `pull`, or gives it the current settings of
-/// `project`. It is empty if the name belongs to another project.
+/// `project`. It is empty if the name belongs to another project, or to an orphan.
 pub(crate) fn ensure(state: &State, project: &str, pull: &PullRequest) -> Vec<Change> {
     let preview = PreviewOf {
         project: project.to_owned(),
@@ -63,8 +63,8 @@ pub(crate) fn ensure(state: &State, project: &str, pull: &PullRequest) -> Vec<Ch
     let parent = following::of(state, project).and_then(|own| own.git.as_ref());
     let git = parent.and_then(|parent| settings(parent, stack, pull));
 
-    let is_known =
-        following::of(state, stack).is_some_and(|own| own.preview.as_ref() == Some(&preview));
+    let is_known = following::of(state, stack)
+        .is_some_and(|own| own.preview.as_ref() == Some(&preview) && !is_orphan(state, own));
     let is_free = !following::is_followed(state, stack)
         && (expires(state, stack) || state.services_in_stack(stack).next().is_none())
         && check_stack_name(stack).is_ok()
@@ -117,11 +117,17 @@ fn settings(parent: &FollowedGit, stack: &str, pull: &PullRequest) -> Option<Fol
     })
 }
 
-/// Returns whether the project of a preview no longer wants previews.
+/// Returns whether the project of a preview no longer wants previews, or follows another
+/// repository. There, the same number is another pull request, whose author may not be trusted.
 pub(crate) fn is_orphan(state: &State, following: &Following) -> bool {
     following.preview.as_ref().is_some_and(|preview| {
         let parent = following::of(state, &preview.project).and_then(|own| own.git.as_ref());
-        parent.is_none_or(|git| !git.pipeline.has_previews)
+        parent.is_none_or(|git| {
+            let repository = following::forge_of(state, &git.source);
+            let has_moved =
+                |own: &FollowedGit| following::forge_of(state, &own.source) != repository;
+            !git.pipeline.has_previews || following.git.as_ref().is_some_and(has_moved)
+        })
     })
 }
 

@@ -236,11 +236,14 @@ impl Pass<'_> {
         }
     }
 
+    fn is_current(&self, state: &State) -> bool {
+        following::of(state, &self.stack).and_then(|own| own.git.as_ref()) == Some(&self.git)
+    }
+
     /// Changes the project's record, unless its settings have changed during the pass.
     async fn edit(&self, change: &(dyn Fn(&mut Following) + Sync)) {
         let decide = |state: &State| {
-            let git = following::of(state, &self.stack).and_then(|own| own.git.as_ref());
-            Ok(if git == Some(&self.git) {
+            Ok(if self.is_current(state) {
                 edit(state, &self.stack, change)
             } else {
                 Vec::new()
@@ -372,7 +375,7 @@ impl Pass<'_> {
         let mut result = Ok(());
         for (number, name) in self.existing() {
             match open.iter().find(|pull| pull.number == number) {
-                Some(pull) => self.ensure_preview(pull).await,
+                Some(pull) => self.ensure_preview(pull, false).await,
                 None => match forge.pull_request(repository, number).await {
                     Ok(pull) if !pull.is_open => self.remove_preview(&name).await,
                     Ok(_) => {}
@@ -391,7 +394,7 @@ impl Pass<'_> {
                 trust => Ok(trust == Trust::Yes),
             };
             match is_trusted {
-                Ok(true) => self.ensure_preview(pull).await,
+                Ok(true) => self.ensure_preview(pull, true).await,
                 Ok(false) => {}
                 Err(error) => result = Err(error),
             }
@@ -406,8 +409,18 @@ impl Pass<'_> {
             .collect()
     }
 
-    async fn ensure_preview(&self, pull: &PullRequest) {
-        let decide = |state: &State| Ok(previews::ensure(state, &self.stack, pull));
+    /// Does nothing if the project's settings have changed since `pull` was read. Without
+    /// `is_trusted`, it only updates a preview that still exists.
+    async fn ensure_preview(&self, pull: &PullRequest, is_trusted: bool) {
+        let decide = |state: &State| {
+            let mut all = following::previews(state, &self.stack);
+            let may_run = is_trusted || all.any(|(_, number)| number == pull.number);
+            Ok(if may_run && self.is_current(state) {
+                previews::ensure(state, &self.stack, pull)
+            } else {
+                Vec::new()
+            })
+        };
         if let Err(error) = commit(self.store, &decide).await {
             debug!(stack = self.stack, pull.number, %error, "failed to store a preview");
         }

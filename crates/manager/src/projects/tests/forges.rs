@@ -2,9 +2,9 @@
 
 use shoal_types::{
     Allow,
-    forge::{Author, PullRequest, StatusState},
+    forge::{Author, ForgeAccount, ForgeKind, PullRequest, StatusState},
     git::{GitCredentials, GitLogin},
-    object::{AccessRole, FollowedGit, Grant, Pipeline, Revision, Sensitive, Tried},
+    object::{AccessRole, Cluster, FollowedGit, Grant, Pipeline, Revision, Sensitive, Tried},
     selection::StoredFile,
     unattended::{Outcome as JobOutcome, Report as JobReport},
 };
@@ -106,6 +106,41 @@ fn a_preview_inherits_no_access_files_or_logins() {
     );
     assert!(git.stored.is_empty() && preview.logins.is_empty() && !git.pipeline.has_previews);
     assert!(previews::ensure(&world.state, "shop", &pull()).is_empty());
+}
+
+#[test]
+fn a_preview_ends_when_its_project_follows_another_repository() {
+    for (source, is_orphan) in [
+        ("git@git.example:team/apps#refs/heads/main:shop", false),
+        ("https://git.example/team/other.git", true),
+        ("https://elsewhere.example/team/apps.git", true),
+    ] {
+        let mut world = followed();
+        let mut cluster = Box::new(Cluster::clone(world.state.cluster().unwrap()));
+        cluster.extensions.forges.push(ForgeAccount {
+            kind: ForgeKind::Gitea,
+            url: "https://git.example".to_owned(),
+            token: Sensitive::default(),
+            login: String::new(),
+        });
+        let version = cluster.meta.version;
+        world.apply([Change::UpdateCluster { version, cluster }]);
+        world.apply(previews::ensure(&world.state, "shop", &pull()));
+        world.apply(edit(&world.state, "shop", |own| {
+            own.git.as_mut().unwrap().source = source.parse().unwrap();
+        }));
+
+        let preview = of(&world.state, "shop-pr-7").unwrap();
+        let update = previews::ensure(&world.state, "shop", &pull());
+        assert_eq!(
+            (
+                previews::is_orphan(&world.state, preview),
+                update.is_empty()
+            ),
+            (is_orphan, is_orphan),
+            "{source}"
+        );
+    }
 }
 
 #[test]

@@ -319,8 +319,13 @@ impl Facts {
             );
         }
         lines.push(format!(
-            "The history, logs, snapshots, backups, deploy tokens and colleagues' access stay with {old}. Its alerts move"
+            "The history, logs, snapshots, backups and their exclusions, registry logins, tokens and colleagues' access stay with {old}. Its alerts move"
         ));
+        if self.old.recipe.iter().any(|own| own.updates.is_some()) {
+            lines.push(format!(
+                "WARNING: x-updates has no effect until the next deployment of {new}"
+            ));
+        }
         lines
     }
 

@@ -45,6 +45,16 @@ fn a_volume_gets_the_name_that_the_next_deployment_uses() {
 }
 
 #[test]
+fn the_plan_says_that_image_updates_pause() {
+    for (recipe, pauses) in [(json!({}), false), (json!({"Updates": {}}), true)] {
+        let mut facts = facts("");
+        facts.old.recipe = Some(typed(recipe));
+        let lines = facts.lines(&facts.names());
+        assert_eq!(lines.concat().contains("x-updates"), pauses);
+    }
+}
+
+#[test]
 fn what_cannot_be_carried_is_refused() {
     for (files, expected) in [
         ("volumes: {data: {driver: cloud}}", "name: a_data"),

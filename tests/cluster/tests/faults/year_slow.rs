@@ -66,10 +66,11 @@ fn small_servers_run_without_attention() {
             observers::check_alerts(site);
         };
         for (day, fault) in faults::schedule(days) {
-            rest(&cluster);
             while !pace.may_begin(day) {
                 rest(&cluster);
             }
+            // The calendar cannot pass `day` yet, so even a short run has a sample of it.
+            rest(&cluster);
             fault.run(site, &mut cluster);
         }
 

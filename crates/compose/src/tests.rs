@@ -576,19 +576,23 @@ fn small_files_that_multiply_each_other_are_refused() {
         let all = (0..count).map(|n| format!("s{n}: {{image: x, {keys}}}"));
         all.collect::<Vec<_>>().join(", ")
     };
-    let names: Vec<_> = (0..2000).map(|n| format!("K{n}")).collect();
-    let base = format!("base: {{image: x, environment: [{}]}}", names.join(", "));
+    // Long values reach the limit much sooner than many short ones, which take minutes without optimisation.
+    let mebibytes = |count: usize| {
+        let aliases = ", *text".repeat(64 * count - 1);
+        format!("[&text {}{aliases}]", "x".repeat(16 << 10))
+    };
+    let base = format!("base: {{image: x, dns_search: {}}}", mebibytes(1));
+    let included = format!("x-list: {}", mebibytes(8));
     for text in [
         format!("services: {{{}}}", services(5, "ports: ['1-65535']")),
-        format!("services: {{{base}, {}}}", services(300, "extends: base")),
+        format!("services: {{{base}, {}}}", services(130, "extends: base")),
         format!("services: {{{}}}", services(300, "env_file: many.env")),
-        format!("include: [{}]", ["base.yaml"; 600].join(", ")),
+        format!("include: [{}]", ["base.yaml"; 17].join(", ")),
     ] {
-        let included = format!("x-list: [{}]", names.join(", "));
         let files = [
             ("compose.yaml", &*text),
             ("base.yaml", &included),
-            ("many.env", &names.join("\n")),
+            ("many.env", &"#\n".repeat(2000)),
         ];
         let (_directory, sources) = written(1, &files);
 

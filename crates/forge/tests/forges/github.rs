@@ -322,7 +322,7 @@ async fn a_valid_token_need_not_read_its_user() {
 
 /// Half of the repositories need the fallback, which takes one request more.
 #[tokio::test]
-async fn an_hour_of_unchanged_polls_of_100_repositories_counts_at_most_500_requests() {
+async fn only_the_first_of_unchanged_polls_of_100_repositories_counts_against_the_rate_limit() {
     let fake = Fake::start(ForgeKind::GitHub).await;
     let names: Vec<_> = (0..100).map(|n| format!("team/shop{n}")).collect();
     for (index, name) in names.iter().enumerate() {
@@ -342,12 +342,11 @@ async fn an_hour_of_unchanged_polls_of_100_repositories_counts_at_most_500_reque
         }
     }
 
-    for _ in 0..60 {
+    for _ in 0..3 {
         for name in &names {
             assert_eq!(fake.forge.pull_requests(name).await.unwrap().len(), 1);
             assert_eq!(fake.forge.checks(name, COMMIT).await.unwrap().len(), 2);
         }
+        assert_eq!(fake.count(|request| request.status != 304), 450);
     }
-    let counted = fake.count(|request| request.status != 304);
-    assert!(counted <= 500, "{counted}");
 }

@@ -259,56 +259,61 @@ fn requests_are_selected_by_project_service_and_minute() {
     assert_eq!(points(ALWAYS, &["api".to_owned()]), [(60, 1)]);
 }
 
-/// Every project runs on each of three nodes. With `--no-capture`, this prints the query's time.
-#[test]
-fn a_year_of_a_hundred_projects_fits_into_100_mib() {
-    let (mut leader, mut random) = (Node::new(), StdRng::seed_from_u64(1));
-    let now = START + 396 * DAY;
-    let mut block = |start: u64, span: u64| {
-        let rows = (0..100).map(|number| {
-            let mut some = |most: u64| random.random_range(0..most * span);
-            let usage = Usage {
-                first: start,
-                last: start + span,
-                cpu_micros: some(1_000_000),
-                memory_kib_seconds: some(1 << 20),
-                disk_kib_seconds: some(10 << 20),
-                backup_kib_seconds: some(10 << 20),
-                received_bytes: some(100_000),
-                sent_bytes: some(1_000_000),
-                requests: span,
-                gaps: Vec::new(),
+mod size_slow {
+    use super::*;
+
+    /// Every project runs on each of three nodes. With `--no-capture`, this prints the query's time.
+    #[test]
+    #[ignore = "slow tier: tests/run.sh --full"]
+    fn a_year_of_a_hundred_projects_fits_into_100_mib() {
+        let (mut leader, mut random) = (Node::new(), StdRng::seed_from_u64(1));
+        let now = START + 396 * DAY;
+        let mut block = |start: u64, span: u64| {
+            let rows = (0..100).map(|number| {
+                let mut some = |most: u64| random.random_range(0..most * span);
+                let usage = Usage {
+                    first: start,
+                    last: start + span,
+                    cpu_micros: some(1_000_000),
+                    memory_kib_seconds: some(1 << 20),
+                    disk_kib_seconds: some(10 << 20),
+                    backup_kib_seconds: some(10 << 20),
+                    received_bytes: some(100_000),
+                    sent_bytes: some(1_000_000),
+                    requests: span,
+                    gaps: Vec::new(),
+                };
+                (format!("project-{number}"), usage)
+            });
+            let name = Name {
+                start,
+                span,
+                revision: start,
             };
-            (format!("project-{number}"), usage)
-        });
-        let name = Name {
-            start,
-            span,
-            revision: start,
+            (name, Text::new(&(), &rows.collect()).unwrap())
         };
-        (name, Text::new(&(), &rows.collect()).unwrap())
-    };
 
-    let days = (0..332).map(|day| (START + day * DAY, DAY));
-    let hours = (0..64 * 24).map(|hour| (START + 332 * DAY + hour * HOUR, HOUR));
-    for (start, span) in days.chain(hours) {
-        let (name, text) = block(start, span);
-        for node in ["a", "b", "c"] {
-            let (node, text) = (node.to_owned(), text.clone());
-            leader
-                .ledger
-                .push(vec![Block { node, name, text }])
-                .unwrap();
+        let days = (0..332).map(|day| (START + day * DAY, DAY));
+        let hours = (0..64 * 24).map(|hour| (START + 332 * DAY + hour * HOUR, HOUR));
+        for (start, span) in days.chain(hours) {
+            let (name, text) = block(start, span);
+            for node in ["a", "b", "c"] {
+                let (node, text) = (node.to_owned(), text.clone());
+                leader
+                    .ledger
+                    .push(vec![Block { node, name, text }])
+                    .unwrap();
+            }
         }
+
+        let began = std::time::Instant::now();
+        let totals = leader.ledger.usage(&(START..now), None).unwrap();
+        let duration = began.elapsed();
+        let bytes = shoal_fs::tree_size(leader.directory.path()).unwrap();
+        eprintln!("{} MiB, queried in {duration:?}", bytes / MIB);
+
+        assert!(bytes < 100 * MIB, "{bytes}");
+        assert_eq!(totals.projects.len(), 100);
+        assert_eq!(totals.projects["project-7"].requests, 3 * 396 * DAY);
     }
-
-    let began = std::time::Instant::now();
-    let totals = leader.ledger.usage(&(START..now), None).unwrap();
-    let duration = began.elapsed();
-    let bytes = shoal_fs::tree_size(leader.directory.path()).unwrap();
-    eprintln!("{} MiB, queried in {duration:?}", bytes / MIB);
-
-    assert!(bytes < 100 * MIB, "{bytes}");
-    assert_eq!(totals.projects.len(), 100);
-    assert_eq!(totals.projects["project-7"].requests, 3 * 396 * DAY);
 }

@@ -19,6 +19,18 @@ const HOST: &str = "a.example.com";
 
 #[test]
 fn certificates_arrive_and_stay_valid_after_any_faults() {
+    inject_random_faults(0..10);
+}
+
+mod seeds_slow {
+    #[test]
+    #[ignore = "slow tier: tests/run.sh --full"]
+    fn certificates_stay_valid_with_further_seeds() {
+        super::inject_random_faults(10..40);
+    }
+}
+
+fn inject_random_faults(seeds: std::ops::Range<u64>) {
     let hosts = [
         HOST,
         "b.example.com",
@@ -33,7 +45,7 @@ fn certificates_arrive_and_stay_valid_after_any_faults() {
         Dns::Nat,
         Dns::Firewall,
     ];
-    for seed in 0..40 {
+    for seed in seeds {
         println!("seed {seed}");
         let mut world = World::new(seed);
         // Half of the runs have no DNS provider, and therefore no wildcard.

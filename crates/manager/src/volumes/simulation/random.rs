@@ -1,6 +1,6 @@
 //! Random sequences of faults and requests.
 
-use std::{collections::BTreeSet, env, panic};
+use std::{collections::BTreeSet, env, ops::Range, panic};
 
 use rand::RngExt;
 use shoal_raft_store::State;
@@ -30,6 +30,8 @@ use crate::{
 
 /// The cells of the table that no run can reach. Only an image has replicas to promote.
 const IMPOSSIBLE: [(Activity, Action); 1] = [(Activity::Promoting, Action::Convert)];
+/// A run of at least this many seeds must also reach every other cell.
+const COMPLETE_SEEDS: u64 = 300;
 /// How many further seeds may run until every cell is reached. A promotion is so rare that any
 /// change of the model can move its last cell beyond the requested seeds.
 const EXTRA_SEEDS: u64 = 3000;
@@ -281,14 +283,23 @@ impl Run {
 
 #[test]
 fn random_operations_never_break_the_volume_invariants() {
-    let seeds = env::var("SHOAL_SEEDS").unwrap_or_else(|_| "0..300".to_owned());
+    let seeds = env::var("SHOAL_SEEDS").unwrap_or_else(|_| "0..60".to_owned());
     let (first, end) = seeds.split_once("..").expect("a range such as 0..20000");
-    let (first, end): (u64, u64) = (first.parse().unwrap(), end.parse().unwrap());
+    check_seeds(first.parse().unwrap()..end.parse().unwrap());
+}
 
+mod seeds_slow {
+    #[test]
+    #[ignore = "slow tier: tests/run.sh --full"]
+    fn each_action_is_requested_in_each_activity() {
+        super::check_seeds(0..super::COMPLETE_SEEDS);
+    }
+}
+
+fn check_seeds(Range { start: first, end }: Range<u64>) {
     let (mut failovers, mut restores) = (0, 0);
     let (mut cells, mut failed) = (BTreeSet::new(), Vec::new());
-    // A few seeds only repeat a failure.
-    let is_complete = end - first >= 300;
+    let is_complete = end - first >= COMPLETE_SEEDS;
     let possible = ACTIVITIES.len() * ACTIONS.len() - IMPOSSIBLE.len();
     for seed in first..end + EXTRA_SEEDS {
         if seed >= end && (!is_complete || cells.len() >= possible) {

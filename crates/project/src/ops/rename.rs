@@ -26,6 +26,7 @@ use crate::{
         hazards::{servers, view::View},
         recipe,
         rename::{
+            backup_rules,
             facts::Facts,
             host_paths,
             stages::{self, Stage},
@@ -203,7 +204,9 @@ async fn perform(
             Stage::StartOld | Stage::StartNew => {
                 cx.line(format!("Starting {}", lease.spec.name))?;
             }
-            Stage::Claim | Stage::Copy | Stage::Complete | Stage::Confirm => {}
+            // A rename that is interrupted before this stage has ended repeats it.
+            Stage::Confirm => retry(cx, async |_| copy_backup_rules(cx, facts).await).await?,
+            Stage::Claim | Stage::Copy | Stage::Complete => {}
         }
         adopt::execute(
             lease,
@@ -219,6 +222,13 @@ async fn perform(
     let earlier = facts.old.recipe.as_ref();
     let recipe = earlier.map(|earlier| recipe::renamed(earlier, &facts.names().services));
     Box::pin(adopt::finish(new, recipe)).await
+}
+
+async fn copy_backup_rules(api: &Client, facts: &Facts) -> Result {
+    for change in backup_rules::changes(facts, &api.backup_overview().await?) {
+        api.set_backup_rules(&change).await?;
+    }
+    Ok(())
 }
 
 async fn check_names(api: &Client, old: &str, new: &str) -> Result {

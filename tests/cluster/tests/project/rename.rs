@@ -49,6 +49,8 @@ fn a_renamed_project_keeps_its_data_and_a_way_back() {
         host,
         &format!("alert add chat {url} --stack shop --deployments"),
     );
+    shoal(host, "backup exclude stack:shop shop_data");
+    shoal(host, "backup include service:shop_db");
     run(host, "project rename --yes typo");
     hook.wait("/hook", r#""stack":"typo""#);
     contains_all(&shoal(host, "alert ls"), &["typo"]);
@@ -63,6 +65,10 @@ fn a_renamed_project_keeps_its_data_and_a_way_back() {
         "-p typo rename --undo shop",
     );
     run(host, "project rename --yes store");
+    contains_all(
+        &host.api("GET", "/swarm/backups", None).to_string(),
+        &["stack:store", "volume:store_data", "service:store_db"],
+    );
     refused(&deploy("shop"), "is now called store");
     run(host, "project rm --volumes --yes");
 

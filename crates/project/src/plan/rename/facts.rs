@@ -319,7 +319,7 @@ impl Facts {
             );
         }
         lines.push(format!(
-            "The history, logs, snapshots, backups and their exclusions, registry logins, tokens and colleagues' access stay with {old}. Its alerts move"
+            "The history, logs, snapshots, backups, registry logins, tokens and colleagues' access stay with {old}. Its alerts and backup rules move"
         ));
         if self.old.recipe.iter().any(|own| own.updates.is_some()) {
             lines.push(format!(

@@ -1,5 +1,6 @@
 //! Plans the rename of a project.
 
+pub(crate) mod backup_rules;
 pub mod facts;
 pub(crate) mod host_paths;
 pub mod names;

@@ -1,9 +1,9 @@
 use serde_json::json;
-use shoal_api_types::wire::Service;
+use shoal_api_types::wire::{BackupOverview, Service};
 use shoal_compose::{Sources, load_project};
 use shoal_types::object::project::{Held, Hold, LeftData, RenamePhase as Phase};
 
-use super::facts::Facts;
+use super::{backup_rules, facts::Facts};
 use crate::tests::typed;
 
 fn facts(files: &str) -> Facts {
@@ -41,6 +41,34 @@ fn a_volume_gets_the_name_that_the_next_deployment_uses() {
     ] {
         let names = facts(&format!("volumes: {{data: {volume}}}")).names();
         assert_eq!(names.volume("a_data").as_deref(), expected);
+    }
+}
+
+#[test]
+fn the_new_names_get_exactly_the_backup_rules_of_the_old_ones() {
+    let facts = facts("volumes: {data: }");
+    let words = |text: &str| text.split_whitespace().map(str::to_owned).collect();
+    for (included, excluded, expected) in [
+        ("", "volume:other /srv", vec![]),
+        ("", "volume:a_data", vec![(Some(false), "volume:b_data")]),
+        ("", "volume:a_data volume:b_data", vec![]),
+        ("", "stack:b", vec![(None, "stack:b")]),
+        (
+            "service:a_db",
+            "stack:a service:b_db",
+            vec![(Some(false), "stack:b"), (Some(true), "service:b_db")],
+        ),
+    ] {
+        let rules = BackupOverview {
+            included: words(included),
+            excluded: words(excluded),
+            ..BackupOverview::default()
+        };
+        let changes = backup_rules::changes(&facts, &rules).into_iter();
+        let changes: Vec<_> = changes.map(|own| (own.include, own.names)).collect();
+        let expected = expected.into_iter();
+        let expected: Vec<_> = expected.map(|(rule, name)| (rule, words(name))).collect();
+        assert_eq!(changes, expected, "{included}; {excluded}");
     }
 }
 

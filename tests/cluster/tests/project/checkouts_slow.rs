@@ -76,7 +76,7 @@ fn stored_variables_and_registry_credentials_replace_the_laptop() {
 
     fails_with(
         &git.follow(&host, "shop", "", &[]),
-        &["would lose KEY", "project env set"],
+        &["would lose KEY", "project -p shop env set"],
     );
     shoal(
         &host,

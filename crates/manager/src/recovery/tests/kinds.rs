@@ -261,6 +261,10 @@ async fn open(dir: &Path) -> Manager {
 async fn recover(restarts: bool) {
     let (lost, dir) = (with_every_kind(), tempfile::tempdir().unwrap());
     let mut manager = open(dir.path()).await;
+    // The leader raises a new cluster's feature level at once. That must not count as a change during the import.
+    let mut states = manager.control().store.watch();
+    let raised = states.wait_for(|state| state.raise_to_floor().is_none());
+    drop(raised.await.unwrap());
     let remaining =
         |manager: &Manager| remaining_of(&lost, &manager.control().store.state(), false);
 

@@ -489,13 +489,14 @@ impl Host {
         format!("unix://{}", self.path("shoal.sock"))
     }
 
-    /// Returns the directory of the daemon's persistent data.
+    /// Returns the directory of the daemon's persistent data. Tests keep projects in the host's
+    /// directory, so its name is one that no Compose file mounts.
     pub fn data_root(&self) -> String {
         let disk = self.dir().join("disk");
         if disk.exists() {
             disk.join("data").to_string_lossy().into_owned()
         } else {
-            self.path("data")
+            self.path("data-root")
         }
     }
 

@@ -85,7 +85,7 @@ fn a_container_cannot_see_host_processes_or_host_files() {
         );
     }
     assert!(
-        !log.contains(&host.path("data")),
+        !log.contains(&host.data_root()),
         "a host path is visible: {log}"
     );
     assert!(

@@ -1,6 +1,6 @@
 //! Services keep running and converge when the daemon or the supervisor is killed.
 
-use std::{net::SocketAddr, thread, time::Duration};
+use std::{fs, net::SocketAddr, thread, time::Duration};
 
 use cluster_tests::{Host, Load, wait_for};
 use nix::{
@@ -219,5 +219,5 @@ fn the_purge_command_removes_all_shoal_state_from_the_host() {
     assert!(cgroups.iter().all(|path| !path.exists()), "{cgroups:?}");
     let changes = host.inventory().changes_since(&before);
     assert!(changes.is_empty(), "{changes:#?}");
-    assert!(!host.dir().join("data").exists() && !host.dir().join("run").exists());
+    assert!(!fs::exists(host.data_root()).unwrap() && !host.dir().join("run").exists());
 }

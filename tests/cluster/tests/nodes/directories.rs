@@ -70,10 +70,10 @@ fn the_directories_of_another_daemon_cannot_be_purged() {
     for (roots, words) in [
         ("--data-root other --exec-root run/sub", "is inside"),
         ("--data-root other --exec-root /", "--exec-root"),
-        ("--data-root other --exec-root data", "--exec-root"),
-        ("--data-root data --exec-root run", "in use"),
+        ("--data-root other --exec-root data-root", "--exec-root"),
+        ("--data-root data-root --exec-root run", "in use"),
         (
-            "--data-root data --exec-root new",
+            "--data-root data-root --exec-root new",
             "were started with --exec-root",
         ),
         ("--data-root run --exec-root new", "--data-root"),
@@ -142,7 +142,7 @@ fn containers_are_replaced_after_the_runtime_directory_is_wiped() {
     let left = [supervisor].into_iter().chain(second);
     let left: Vec<u32> = left.filter(|pid| is_alive(*pid)).collect();
     assert!(left.is_empty(), "{left:?}");
-    assert!(!host.dir().join("run").exists() && !host.dir().join("data").exists());
+    assert!(!host.dir().join("run").exists() && !fs::exists(host.data_root()).unwrap());
 }
 
 /// Binds a DNS server socket that never responds.

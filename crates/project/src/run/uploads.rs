@@ -6,6 +6,7 @@ use std::{
     sync::Arc,
 };
 
+use http::StatusCode;
 use shoal_api_types::{
     client::{Client, Endpoint, Filters},
     wire::DeploymentVerdict,
@@ -21,7 +22,12 @@ use crate::{
     translate::{
         forked,
         migrated::edits,
-        paths::{Uploads, archive::Archive, earlier::Earlier, has_binds, pin},
+        paths::{
+            Uploads,
+            archive::{Archive, has_changed},
+            earlier::Earlier,
+            has_binds, pin,
+        },
     },
 };
 
@@ -205,8 +211,85 @@ impl Archive {
             .flag("parts", parts.len() > 1);
         let (reader, writer) = io::pipe().map_err(Error::file("pipe"))?;
         let reader = platform::async_reader(reader).map_err(Error::file("pipe"))?;
-        // If this fails or a file has changed, the manager reports that the digest differs.
-        std::thread::spawn(move || self.write(&parts, BufWriter::with_capacity(64 << 10, writer)));
-        Ok(store.tar(reader).await?.id)
+        let (archive, writer) = (self.clone(), BufWriter::with_capacity(64 << 10, writer));
+        // If this fails or a file has changed, the manager refuses the archive for its digest.
+        std::thread::spawn(move || archive.write(&parts, writer));
+
+        let stored = store.tar(reader).await.map_err(|error| {
+            let is_refused = error.status() == Some(StatusCode::BAD_REQUEST.as_u16());
+            match is_refused.then(|| self.content.changed_file()).flatten() {
+                Some(path) => Error::message(has_changed(path)),
+                None => error.into(),
+            }
+        });
+        Ok(stored?.id)
+    }
+}
+
+#[cfg(test)]
+#[cfg(unix)]
+mod tests {
+    use std::{collections::BTreeMap, path::Path, time::SystemTime};
+
+    use tokio::{
+        io::{AsyncReadExt as _, AsyncWriteExt as _},
+        net::UnixListener,
+    };
+
+    use super::*;
+    use crate::translate::paths::content::{Content, DEFAULT_MAX_BYTES, Options};
+
+    /// Lists a directory with the file `rows`, calls `change` with that file, and sends the
+    /// directory to a manager that refuses it. Returns the error.
+    async fn refusal(change: fn(&Path)) -> String {
+        let root = tempfile::tempdir().unwrap();
+        let (socket, data) = (root.path().join("socket"), root.path().join("data"));
+        let rows = data.join("rows");
+        fs::create_dir(&data).unwrap();
+        fs::write(&rows, "1").unwrap();
+        let file = fs::File::options().write(true).open(&rows).unwrap();
+        file.set_modified(SystemTime::UNIX_EPOCH).unwrap();
+
+        let options = Options {
+            is_data: true,
+            is_sent_once: true,
+            keeps_attributes: false,
+            max_bytes: DEFAULT_MAX_BYTES,
+            excluded: &[],
+            owner: (0, 0),
+            attributes: &BTreeMap::new(),
+        };
+        let archive = Archive::read(Content::read(&data, &options).unwrap(), false).unwrap();
+        change(&rows);
+
+        let listener = UnixListener::bind(&socket).unwrap();
+        let manager = async {
+            let (mut stream, _) = listener.accept().await.unwrap();
+            let mut request = Vec::new();
+            while !request.ends_with(b"\r\n0\r\n\r\n") {
+                request.push(stream.read_u8().await.unwrap());
+            }
+            let response = b"HTTP/1.1 400 X\r\nContent-Length: 7\r\n\r\nrefused";
+            stream.write_all(response).await.unwrap();
+        };
+        let api = Client::new(Endpoint::Unix(socket));
+        let ((), stored) = tokio::join!(manager, Arc::new(archive).upload(&api, "shop"));
+        stored.unwrap_err().to_string()
+    }
+
+    #[tokio::test]
+    async fn a_file_that_changes_before_its_upload_is_named() {
+        let changes: [fn(&Path); 3] = [
+            |rows| fs::write(rows, "2").unwrap(),
+            |rows| fs::write(rows, "longer").unwrap(),
+            |rows| fs::remove_file(rows).unwrap(),
+        ];
+        for change in changes {
+            let error = refusal(change).await;
+            assert!(error.contains("/data/rows has changed"), "{error}");
+        }
+
+        let error = refusal(|rows| fs::write(rows.with_file_name("new"), "").unwrap()).await;
+        assert!(error.ends_with("refused"), "{error}");
     }
 }

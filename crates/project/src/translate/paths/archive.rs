@@ -13,6 +13,7 @@ use shoal_types::project_files::{MAX_PARTS, Part};
 use tar::{EntryType, Header};
 
 use super::content::{Content, Entry, open};
+use crate::text::printable::one_line;
 
 /// A smaller archive has one part.
 const MIN_CUT_BYTES: u64 = 16 << 20;
@@ -109,6 +110,14 @@ fn cut(members: &[(&[u8], u64)]) -> Vec<Range<usize>> {
     ranges.collect()
 }
 
+/// Returns the message for a file that has changed between its listing and its upload.
+pub(crate) fn has_changed(path: &Path) -> String {
+    format!(
+        "{} has changed meanwhile: stop the program that writes to it, and deploy again",
+        one_line(&path.to_string_lossy())
+    )
+}
+
 type FirstNames<'a> = BTreeMap<(u64, u64), &'a Path>;
 
 impl Content {
@@ -188,8 +197,7 @@ impl Entry {
                 let mut file = open(source)?.take(header.size()?);
                 archive.append_data(&mut header, name, &mut file)?;
                 if file.limit() > 0 || file.into_inner().read(&mut [0])? > 0 {
-                    let message = format!("{} has changed; deploy again", source.display());
-                    return Err(io::Error::other(message));
+                    return Err(io::Error::other(has_changed(source)));
                 }
                 Ok(())
             }

@@ -277,15 +277,13 @@ impl Content {
             } else {
                 Default::default()
             };
-            let (seconds, nanos) = platform::file_info(&metadata).modified;
-            let modified = (seconds, u32::try_from(nanos).unwrap_or_default());
             content.entries.push(Entry {
                 source,
                 name,
                 header,
                 pax_records,
                 inode,
-                time: FileTime(modified, platform::has_holes(&metadata)),
+                time: file_time(&metadata),
             });
 
             if content.bytes > options.max_bytes {
@@ -349,6 +347,16 @@ impl Content {
         losses
     }
 
+    /// Returns a file or link that was written or removed after it was listed.
+    pub(crate) fn changed_file(&self) -> Option<&Path> {
+        let is_changed = |entry: &&Entry| {
+            let found = fs::symlink_metadata(&entry.source);
+            !entry.header.entry_type().is_dir()
+                && !found.is_ok_and(|found| file_time(&found) == entry.time)
+        };
+        Some(&self.entries.iter().find(is_changed)?.source)
+    }
+
     pub(crate) fn is_missing(&self) -> bool {
         self.entries.is_empty()
     }
@@ -377,6 +385,12 @@ impl Content {
             path,
         }
     }
+}
+
+fn file_time(metadata: &Metadata) -> FileTime {
+    let (seconds, nanos) = platform::file_info(metadata).modified;
+    let modified = (seconds, u32::try_from(nanos).unwrap_or_default());
+    FileTime(modified, platform::has_holes(metadata))
 }
 
 /// Returns `None` for a socket, pipe or device.

@@ -319,7 +319,7 @@ impl Facts {
             );
         }
         lines.push(format!(
-            "The history, logs, snapshots, backups, registry logins, tokens and colleagues' access stay with {old}. Its alerts and backup rules move"
+            "The history, logs, snapshots, backups, registry logins, tokens and colleagues' access stay with {old}. Its alerts move, and {new} gets its backup rules"
         ));
         if self.old.recipe.iter().any(|own| own.updates.is_some()) {
             lines.push(format!(

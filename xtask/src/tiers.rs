@@ -15,7 +15,7 @@ const DEFAULT_TIER: &str = include_str!("../../tests/default-tier.txt");
 const CI_TIER: &str = include_str!("../../tests/ci-tier.txt");
 
 /// The most end-to-end tests in CI. Two cores run four at once, so this takes about 15 minutes on a slow machine.
-const MAX_END_TO_END: usize = 200;
+const MAX_END_TO_END: usize = 190;
 
 /// These take minutes without optimisation, so the phase `simulations` has its own build.
 const SIMULATIONS: &str = "package(simulation)";

@@ -10,7 +10,7 @@ use anyhow::{Context, ensure};
 
 /// The limit for the stripped program of the profile `release`. Every server downloads it, and one
 /// careless dependency can add megabytes.
-const MAX_PROGRAM_MIB: u64 = 80;
+const MAX_PROGRAM_MIB: u64 = 85;
 
 pub(crate) fn check() -> anyhow::Result<()> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");

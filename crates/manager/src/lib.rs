@@ -56,7 +56,6 @@ mod routing;
 mod schedule;
 #[cfg(test)]
 mod testing;
-pub mod time_zone;
 mod timeline;
 mod traffic;
 mod transfer;

@@ -275,7 +275,7 @@ pub enum Change {
 }
 
 impl Change {
-    /// Returns whether the change needs [`FeatureLevel::PROJECTS`] on all managers.
+    /// Returns whether the change is about a stored project or a hold.
     pub fn concerns_project(&self) -> bool {
         matches!(
             self,

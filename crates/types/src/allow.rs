@@ -10,7 +10,6 @@ use std::{
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    format::{self, FeatureLevel},
     git::GitSource,
     spec::{CAPABILITIES, LogDriver, check_stack_name},
 };
@@ -298,10 +297,6 @@ impl TryFrom<String> for Allow {
 
 impl From<Allow> for String {
     fn from(allow: Allow) -> Self {
-        // An older manager could not read a token that has this exception.
-        if matches!(allow, Allow::Metadata | Allow::Git(_)) {
-            format::require_level(FeatureLevel::GUARDS);
-        }
         allow.to_string()
     }
 }

@@ -4,7 +4,7 @@
 //! the fields whose tags it does not know. To add a field, add a line to one of the structs below:
 //!
 //! ```text
-//! 320 => unlimited_logs: bool, level GUARDS;
+//! 320 => unlimited_logs: bool, level CURRENT;
 //! ```
 //!
 //! - Take the next tag. Never reuse a tag or change its type. Fields added to a nested struct need `#[serde(default)]`.
@@ -118,14 +118,14 @@ extensions! {
         250 => raft_ticks: [u32; 2];
         280 => team: Box<crate::object::team::Team>;
         /// A user has turned off the default limit of logs.
-        320 => unlimited_logs: bool, level GUARDS;
+        320 => unlimited_logs: bool;
         /// A user has turned backups off before they were ever configured.
         340 => declines_backups: bool;
         /// For each stack, the existing volumes that its services last mounted as external ones.
         341 => external_volumes: BTreeMap<String, std::collections::BTreeSet<String>>;
-        /// The log has a command about a project, which managers of the previous release cannot read.
+        /// The log has a command about a project, so it was written by release 0.7.0 or later.
         342 => stores_projects: bool;
-        343 => forges: Vec<crate::forge::ForgeAccount>, level GUARDS;
+        343 => forges: Vec<crate::forge::ForgeAccount>;
     }
 
     /// Extension fields of a [`Node`](crate::object::Node).
@@ -278,7 +278,7 @@ extensions! {
         /// The task waits only for its restart delay, so its node may start it without a manager.
         221 => may_start_alone: bool;
         /// The host name of a task whose spec has none, if it is not the container's short ID.
-        300 => hostname: String, level GUARDS;
+        300 => hostname: String;
     }
 
     /// Extension fields of a [`TaskSpec`](crate::spec::TaskSpec). Changing one replaces the service's tasks.
@@ -363,7 +363,7 @@ extensions! {
         /// In the lease of a deployment.
         304 => settlement: Option<Box<crate::object::Settlement>>;
         /// Set if an alert announces deployments: the end of each stack's last announced one.
-        305 => announced: Option<BTreeMap<String, crate::Timestamp>>, level GUARDS;
+        305 => announced: Option<BTreeMap<String, crate::Timestamp>>;
         /// The rest of a stack's history, in its newest record.
         306 => events: Vec<crate::object::HistoryEvent>;
     }
@@ -378,9 +378,6 @@ extensions! {
         3 => router_removals: RouterRemovals;
         /// The IPv6 subnets of the set's networks.
         4 => subnets6: BTreeMap<NetworkId, Ipv6Net>;
-        /// Always set. Without it, an agent of the previous release gives its tasks IPv6 addresses in
-        /// the ingress network.
-        5 => all_nodes_proxy_ipv6: bool;
         /// The settings of the set's `macvlan` and `ipvlan` networks.
         8 => lans: BTreeMap<NetworkId, SwarmLan>;
         /// During a root rotation, the value that the node must report in [`NodeDescriptionExtensions::trusted_roots`].
@@ -406,7 +403,7 @@ extensions! {
         /// The volumes that a worker must not remove, each with the reason.
         300 => needed_volumes: BTreeMap<String, String>;
         /// The value of [`ClusterExtensions::unlimited_logs`].
-        320 => unlimited_logs: bool, level GUARDS;
+        320 => unlimited_logs: bool;
     }
 }
 
@@ -465,7 +462,7 @@ mod tests {
         }
         struct Newer {
             1 => name: String;
-            2 => ports: Vec<u16>, level GUARDS;
+            2 => ports: Vec<u16>, level CURRENT;
         }
     }
 
@@ -494,18 +491,7 @@ mod tests {
         assert_eq!(encode(&value), (vec![], FeatureLevel::default()));
         value.ports.push(80);
         let fields = vec![(2, "[80]".to_owned())];
-        assert_eq!(encode(&value), (fields, FeatureLevel::GUARDS));
-    }
-
-    /// A node that ignored the name would start RabbitMQ without its data.
-    #[test]
-    fn a_lasting_host_name_keeps_the_previous_release_out() {
-        let task = TaskExtensions {
-            hostname: "queue".to_owned(),
-            ..TaskExtensions::default()
-        };
-        let (_, level) = format::scoped(Format::Six, || task.to_fields().unwrap());
-        assert_eq!(level, FeatureLevel::GUARDS);
+        assert_eq!(encode(&value), (fields, FeatureLevel::CURRENT));
     }
 
     #[test]

@@ -68,15 +68,9 @@ pub struct FeatureLevel(pub u16);
 impl FeatureLevel {
     /// The level of [the oldest supported release](crate::release::FLOOR). A node below it can
     /// neither join nor connect, so no other code asks about a lower level.
-    pub const FLOOR: Self = Self(11);
-    /// Nodes enforce the guards that protect data and credentials by default.
-    pub const GUARDS: Self = Self(12);
-    /// Managers store projects and holds. Workers need nothing for that.
-    pub const PROJECTS: Self = Self(12);
-    /// Nodes read the files of a project from several layers.
-    pub const FILE_PARTS: Self = Self(12);
+    pub const FLOOR: Self = Self(12);
     /// The highest level that this build supports.
-    pub const CURRENT: Self = Self::GUARDS;
+    pub const CURRENT: Self = Self(13);
 }
 
 thread_local! {

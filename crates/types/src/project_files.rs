@@ -20,7 +20,7 @@ pub const PATH_LABEL: &str = "shoal.path";
 pub const IMAGE_LABEL: &str = "shoal.files";
 /// The label of such a mount if its image adds [times](FileTime): the ID of the image without them.
 pub const TIMELESS_LABEL: &str = "shoal.files.timeless";
-/// The label of such a mount that has its [`Update`] rule. It needs the feature level `CHANGES`.
+/// The label of such a mount that has its [`Update`] rule.
 pub const UPDATE_LABEL: &str = "shoal.files.update";
 /// The label of such a mount if `shoal migrate` has filled its volume: the Unix time at which
 /// Docker created the containers. No service has written to a file that is not newer.

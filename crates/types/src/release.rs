@@ -6,7 +6,7 @@
 use crate::{format::FeatureLevel, object::NodeDescription};
 
 /// The oldest release whose nodes and clients are accepted.
-pub const FLOOR: Release = Release { major: 0, minor: 6 };
+pub const FLOOR: Release = Release { major: 0, minor: 7 };
 
 /// A release without its patch number, which never affects compatibility.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, derive_more::Display)]
@@ -17,7 +17,7 @@ pub struct Release {
 }
 
 impl Release {
-    /// Parses the start of `0.6.0-dev`, or of `0-6-0` as in the API's header `Server`.
+    /// Parses the start of `0.7.0-dev`, or of `0-7-0` as in the API's header `Server`.
     pub fn parse(version: &str) -> Option<Self> {
         let mut numbers = version.split(['.', '-']).map(|part| part.parse().ok());
         Some(Self {
@@ -71,10 +71,10 @@ mod tests {
 
     #[test]
     fn only_versions_before_the_floor_are_unsupported() {
-        for version in ["0.1.0", "0.5.0-dev", "0-5-0 (linux)"] {
+        for version in ["0.1.0", "0.6.0-dev", "0-6-0 (linux)"] {
             assert!(Release::is_unsupported(version), "{version}");
         }
-        for version in ["0.6.0-dev", "0-6-0", "0.10.1", "1.0.0", "", "next"] {
+        for version in ["0.7.0-dev", "0-7-0", "0.10.1", "1.0.0", "", "next"] {
             assert!(!Release::is_unsupported(version), "{version}");
         }
     }

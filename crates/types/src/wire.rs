@@ -77,12 +77,11 @@ pub enum Purpose {
     Api,
     /// One [`MemberRequest`] and its [`MemberAnswer`]; managers only.
     Member,
-    /// One [`Farewell`] and its [`MemberAnswer`]. Managers of release 0.1.0 refuse it.
+    /// One [`Farewell`] and its [`MemberAnswer`].
     Farewell,
     /// One [`ImageRequest`] and its [`ImageAnswer`]. Sent only after [`ManagerMessage::ServesImages`].
     Image,
-    /// One [`NatCheck`](crate::nat::NatCheck) and its answer. It needs no certificate. Managers
-    /// up to release 0.4.0 refuse it.
+    /// One [`NatCheck`](crate::nat::NatCheck) and its answer. It needs no certificate.
     NatCheck,
     /// The HTTP requests that a router has received for the web page.
     Page,
@@ -187,49 +186,49 @@ pub enum MemberAnswer {
 pub enum Open {
     /// Output of one of the node's tasks: [`LogFrame`]s until the end of the stream.
     Logs { task: TaskId, options: LogOptions },
-    /// The node's container API, over HTTP. Agents of release 0.1.0 do not support this.
+    /// The node's container API, over HTTP.
     Containers,
-    /// One request to the node's image store, for this image only. Needs the feature level `DATA`.
+    /// One request to the node's image store, for this image only.
     Image { image: String },
-    /// One side of a volume move: [`VolumeFrame`]s. Needs feature level `DATA`.
+    /// One side of a volume move: [`VolumeFrame`]s.
     Volume(VolumeRequest),
-    /// The target of a volume move gets an image, and answers with one [`VolumeFrame`]. Needs feature level `DATA`.
+    /// The target of a volume move gets an image, and answers with one [`VolumeFrame`].
     FetchImage(ImageFetch),
-    /// One [`History`], summed over these containers. Sent only to nodes that support feature level `OPERATIONS`.
+    /// One [`History`], summed over these containers.
     History {
         containers: Vec<ContainerId>,
         period: Period,
     },
     /// One map from these volumes' names to their [`VolumeUsage`]. It omits volumes that the node
-    /// cannot measure. Sent only to nodes that support feature level `STORAGE`.
+    /// cannot measure.
     VolumeUsage(Vec<String>),
-    /// One step of a volume's replication: [`VolumeFrame`]s. Needs feature level `STORAGE`.
+    /// One step of a volume's replication: [`VolumeFrame`]s.
     Replica(ReplicaRequest),
-    /// A request about snapshots or staged data: [`VolumeFrame`]s. Needs feature level `STORAGE`.
+    /// A request about snapshots or staged data: [`VolumeFrame`]s.
     Snapshot(SnapshotRequest),
-    /// A job for restic: [`VolumeFrame`]s. Needs feature level `STORAGE`.
+    /// A job for restic: [`VolumeFrame`]s.
     Backup(Box<backup::Request>),
-    /// The frames of [`recovery`], for the leader's own node. Needs feature level `STORAGE`.
+    /// The frames of [`recovery`], for the leader's own node.
     Recovery,
-    /// One [`TrafficTotals`]. Sent only to nodes that support feature level `WORKFLOWS`.
+    /// One [`TrafficTotals`].
     Traffic,
-    /// [`SearchFrame`]s. Sent only to nodes that support feature level `WORKFLOWS`.
+    /// [`SearchFrame`]s.
     SearchLogs(Box<LogSearch>),
-    /// One [`PurgeReport`](crate::object::PurgeReport). Needs feature level `WORKFLOWS`.
+    /// One [`PurgeReport`](crate::object::PurgeReport).
     PurgeStack(Box<crate::object::PurgeRequest>),
-    /// The messages of [`capture`]. Needs feature level `CHANGES`.
+    /// The messages of [`capture`].
     Capture(capture::Request),
-    /// One [`capture::CopySizes`] for these volumes or host paths. Needs feature level `CHANGES`.
+    /// One [`capture::CopySizes`] for these volumes or host paths.
     CopySizes(Vec<String>),
-    /// [`VolumeFrame`]s. Sent only to nodes that support feature level `LIFECYCLE`.
+    /// [`VolumeFrame`]s.
     SnapshotTransfer(SnapshotTransfer),
     /// A JSON map from tasks to their [`Probe`](crate::behavior::Probe). The answer is such a map of
-    /// their [`Behavior`](crate::behavior::Behavior). Sent only to nodes that support `LIFECYCLE`.
+    /// their [`Behavior`](crate::behavior::Behavior).
     Observe(String),
     /// A question of the crate `measure` in JSON. The answer is a `Result<String, String>` with its
-    /// JSON or an error. Sent only to nodes that support `GUARDS`.
+    /// JSON or an error.
     Measure(String),
-    /// Like `SearchLogs`, with its [`LogSearch::context`]. Sent only to nodes that support `GUARDS`.
+    /// Like `SearchLogs`, with its [`LogSearch::context`].
     SearchLogsAround(Box<LogSearch>, usize),
 }
 
@@ -275,17 +274,17 @@ pub enum AgentMessage {
     /// The agent has applied the set of this generation. It retries any part that failed.
     Applied(Generation),
     /// Replaces `Applied` while the node's router has open requests to `tasks`, which are no longer its backends. It is
-    /// sent again when the list changes, and `Applied` is sent when the list is empty. Needs feature level `ROUTES`.
+    /// sent again when the list changes, and `Applied` is sent when the list is empty.
     Busy {
         generation: Generation,
         tasks: Vec<TaskId>,
     },
     /// These services have an `idle` route, and the node's router has had requests for them since the last report. It is
-    /// sent once a second, and at once when a request is held. Needs feature level `ROUTES`.
+    /// sent once a second, and at once when a request is held.
     Wanted(Vec<ServiceId>),
     /// The node's newest measurements. Sent only after [`ManagerMessage::WantsUsage`].
     Usage(Box<NodeUsage>),
-    /// Sent only while the node's assignments have a lease, which needs feature level `STORAGE`.
+    /// Sent only while the node's assignments have a lease.
     Lease(LeaseRequest),
     /// Follows `Usage` if there were requests. Sent only after [`ManagerMessage::WantsTraffic`].
     Traffic(TrafficReport),
@@ -312,14 +311,12 @@ pub enum ManagerMessage {
     Open { ticket: u64, open: Open },
     /// This manager is not the leader. Reconnect to `leader`, if it is known.
     Elsewhere { leader: Option<ManagerPeer> },
-    /// This manager accepts [`Purpose::Image`]. It follows the first `Welcome` if the agent supports the feature level `DATA`.
+    /// This manager accepts [`Purpose::Image`]. It follows the first `Welcome`.
     ServesImages,
-    /// This manager accepts [`AgentMessage::Usage`]. It follows the first `Welcome` if the agent supports the feature level
-    /// `OPERATIONS`.
+    /// This manager accepts [`AgentMessage::Usage`]. It follows the first `Welcome`.
     WantsUsage,
     /// Grants the [`LeaseRequest`] with this serial number for these volumes.
     Lease { serial: u64, volumes: Vec<String> },
-    /// This manager accepts [`AgentMessage::Traffic`]. It follows the first `Welcome` if the agent
-    /// supports the feature level `WORKFLOWS`.
+    /// This manager accepts [`AgentMessage::Traffic`]. It follows the first `Welcome`.
     WantsTraffic,
 }

@@ -47,7 +47,8 @@ object! {
         images: std::collections::BTreeMap<String, shoal_types::behavior::ImageTraits> = "Images" omitempty;
         /// What the services did, and no longer did at the last check.
         losses: Vec<super::LostFact> = "Losses" omitempty;
-        /// The stack's services can be held and released. That needs release 0.7.0 on all managers.
+        /// The stack's services can be held and released. It is false until the leader has converted
+        /// the holds of an earlier release.
         has_holds: bool = "HasHolds" omitempty;
     }
 

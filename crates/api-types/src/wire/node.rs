@@ -102,7 +102,7 @@ object! {
         is_forced: bool = "Forced" omitempty;
         /// The node was down, so only its last report was checked.
         was_down: bool = "WasDown" omitempty;
-        /// The plan uses the request's successor. The previous release ignores it.
+        /// The plan uses the request's successor.
         has_successor: bool = "HasSuccessor" omitempty;
         /// The number of steps at the start that put the successor in place.
         preparations: u32 = "Preparations" omitempty;

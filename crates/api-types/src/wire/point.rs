@@ -68,7 +68,7 @@ object! {
         services: Vec<String> = "Services";
         /// The services that the restore installs. Releases before 0.6.0 omit them.
         specs: Vec<super::ServiceSpec> = "Specs" omitempty;
-        /// What the restore may damage. Releases before 0.7.0 omit them, and ignore `DataOnly`.
+        /// What the restore may damage.
         hazards: Option<Vec<RestoreHazard>> = "Hazards" omitempty;
     }
 

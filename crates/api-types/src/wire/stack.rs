@@ -66,8 +66,7 @@ object! {
         paths: Vec<String> = "Paths" omitempty;
         /// Those of `Paths` that come from the restore point.
         restored_paths: Vec<String> = "RestoredPaths" omitempty;
-        /// The ID of the restore point that the data comes from. Releases before 0.7.0 ignore `At`,
-        /// `Point` and `DataFrom`, so check the result of a dry run.
+        /// The ID of the restore point that the data comes from.
         point: String = "Point" omitempty;
         point_time: Option<Time> = "PointTime" omitempty;
         /// The source's volumes and host paths whose data was not copied.

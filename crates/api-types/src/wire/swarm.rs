@@ -159,17 +159,9 @@ object! {
         replaced_configs: Vec<String> = "ReplacedConfigs" omitempty;
         /// Whether every node supports encrypted networks.
         can_encrypt: bool = "CanEncrypt" omitempty;
-        /// Always true, like the next three fields. The client of release 0.6.0 reads them.
-        supports_projects: bool = "SupportsProjects" omitempty;
-        /// Always true.
-        supports_checks: bool = "SupportsChecks" omitempty;
-        /// Always true.
-        supports_storage: bool = "SupportsStorage" omitempty;
-        /// Always true.
-        supports_changes: bool = "SupportsChanges" omitempty;
-        /// Whether this manager accepts `times` in `POST /project-files`.
+        /// Always true, like the next field. The client of release 0.7.0 reads them.
         accepts_file_times: bool = "AcceptsFileTimes" omitempty;
-        /// Whether every node supports `parts` in `POST /project-files`.
+        /// Always true.
         accepts_file_parts: bool = "AcceptsFileParts" omitempty;
         /// The replaced secrets that would get the content of an earlier deployment.
         reverted_secrets: Vec<String> = "RevertedSecrets" omitempty;

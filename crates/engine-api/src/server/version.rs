@@ -7,7 +7,7 @@ use axum::{
     extract::FromRequestParts,
     response::{IntoResponse, Response},
 };
-use http::{HeaderName, HeaderValue, Request, request::Parts};
+use http::{HeaderValue, Request, request::Parts};
 use shoal_api_types::percent;
 use shoal_types::release::{Release, Unsupported};
 
@@ -23,9 +23,6 @@ pub(crate) const MIN: ApiVersion = ApiVersion {
     // Debian 12's skopeo speaks 1.22.
     minor: 12,
 };
-
-/// The client's version, in a request from a manager of the previous release. Its path has 1.51.
-const CLIENT_VERSION: HeaderName = HeaderName::from_static("x-shoal-api-version");
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, derive_more::Display)]
 #[display("{major}.{minor}")]
@@ -103,9 +100,6 @@ fn unversioned(mut request: Request<Body>) -> Result<Request<Body>, ApiError> {
         )));
     }
     *request.uri_mut() = proxy::with_path(request.uri(), rest);
-    let forwarded = request.headers_mut().remove(CLIENT_VERSION);
-    let forwarded = forwarded.and_then(|value| parse(value.to_str().ok()?));
-    let version = forwarded.map_or(version, |client| client.clamp(version, MAX));
     request.extensions_mut().insert(version);
     Ok(request)
 }
@@ -134,9 +128,9 @@ mod tests {
     #[test]
     fn only_an_old_client_of_shoal_is_refused() {
         for (agent, path, is_served) in [
-            ("shoal-cli/0.5.0-dev", "/services", false),
-            ("shoal-cli/0.5.0-dev", "/version", true),
-            ("shoal-cli/0.6.0-dev", "/services", true),
+            ("shoal-cli/0.6.0-dev", "/services", false),
+            ("shoal-cli/0.6.0-dev", "/version", true),
+            ("shoal-cli/0.7.0-dev", "/services", true),
             ("Go-http-client/0.1", "/services", true),
         ] {
             let request = Request::get(path).header(http::header::USER_AGENT, agent);
@@ -151,16 +145,6 @@ mod tests {
         let error = ask("/v1.43/services/%ff").unwrap_err();
         assert!(error.message.contains("UTF-8"), "{error:?}");
         assert!(ask("/services/%c3%a4").is_ok());
-    }
-
-    #[test]
-    fn a_forwarded_request_keeps_the_api_version_of_the_original_client() {
-        for (client, expected) in [("1.54", 54), ("1.99", MAX.minor), ("x", 51)] {
-            let request = Request::get("/v1.51/info").header(CLIENT_VERSION, client);
-            let request = unversioned(request.body(Body::empty()).unwrap()).unwrap();
-            let version = request.extensions().get::<ApiVersion>().unwrap();
-            assert_eq!(version.minor, expected);
-        }
     }
 
     #[test]

@@ -16,7 +16,6 @@ use futures_util::{
 use shoal_transport::{session, stream::Stream};
 use shoal_types::{
     NodeId, TaskId, Timestamp,
-    format::FeatureLevel,
     object::{Node, NodeState},
     text::error_chain,
     wire::{FoundLine, LogSearch, Open, SearchFrame},
@@ -225,9 +224,6 @@ impl Source {
         });
         let open = match query.context {
             0 => Open::SearchLogs(search),
-            _ if self.node.description.extensions.feature_level < FeatureLevel::GUARDS => {
-                return self.fail("it must be upgraded to show the lines around a match");
-            }
             lines => Open::SearchLogsAround(search, lines),
         };
         let id = self.node.id;

@@ -253,7 +253,6 @@ pub fn assignments_with(shared: &mut SharedParts, state: &State, node: NodeId) -
     if let Some(own) = own.filter(|own| !own.is_manager()) {
         extensions.needed_volumes = crate::volumes::needs::obstacles_on(state, own);
     }
-    extensions.all_nodes_proxy_ipv6 = true;
     extensions.silent_tasks = nodes.silent_among(&tasks);
     extensions.behind_nat.clone_from(&nodes.behind_nat);
     extensions.is_drill = state.is_drill();

@@ -9,7 +9,7 @@ use shoal_measure::{
     protocol::{Question, Traffic},
 };
 use shoal_raft_store::State;
-use shoal_types::{NodeId, format::FeatureLevel, wire::Open};
+use shoal_types::{NodeId, wire::Open};
 use tokio::time::{Instant, sleep};
 
 use crate::{Control, volumes::nodes::is_lost};
@@ -29,12 +29,6 @@ pub(super) async fn node<T: DeserializeOwned>(
     let state = control.store.state();
     if is_lost(&state, id) {
         return Err("it is down".to_owned());
-    }
-    let level = state
-        .node(&id)
-        .map(|own| own.description.extensions.feature_level);
-    if level < Some(FeatureLevel::GUARDS) {
-        return Err("it runs an earlier release".to_owned());
     }
     drop(state);
 

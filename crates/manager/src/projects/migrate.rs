@@ -27,15 +27,14 @@ use shoal_types::{
 use tokio::time::sleep;
 use tracing::{info, warn};
 
-use crate::{ControlError, backups::commit, resolve_forward_auth, time_zone};
+use crate::{ControlError, backups::commit, resolve_forward_auth};
 
 const RETRY: Duration = Duration::from_secs(10);
 
 /// Runs for one term of leadership, until it is dropped.
 pub(crate) async fn run(store: &Store) {
     let mut states = store.watch();
-    let has_work =
-        |state: &Arc<State>| !migrate::pending(state).is_empty() && state.admit_projects().is_ok();
+    let has_work = |state: &Arc<State>| !migrate::pending(state).is_empty();
 
     while states.wait_for(has_work).await.is_ok() {
         let (state, mut has_failed) = (store.state(), false);
@@ -60,7 +59,7 @@ pub(crate) async fn run(store: &Store) {
 
 /// Returns whether the services of `stack` can be held and released.
 pub fn is_finished(state: &State, stack: &str) -> bool {
-    state.admit_projects().is_ok() && !migrate::has_labelled_hold(state, stack)
+    !migrate::has_labelled_hold(state, stack)
 }
 
 /// Returns the objects of a backup in their current shapes.
@@ -122,8 +121,8 @@ pub(crate) fn saved_project(state: &State, saved: &SavedProject) -> SavedProject
     project
 }
 
-/// Refuses a spec with a hold, which a client of release 0.6.0 sends for a stop, a rename or a
-/// migration. Its conversion would apply the settings in the label without the checks of a token.
+/// Refuses a spec with the labels in which earlier releases stored a hold. Its conversion
+/// would apply the settings in the label without the checks of a token.
 pub(crate) fn check_labels(
     state: &State,
     id: Option<ServiceId>,
@@ -273,6 +272,6 @@ impl convert::Resolve for Resolve<'_> {
     }
 
     fn time_zone(&self, name: &str) -> Option<Zone> {
-        time_zone::find(self.0, name)
+        Zone::named(name)
     }
 }

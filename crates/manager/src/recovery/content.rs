@@ -232,15 +232,9 @@ pub(super) fn encode(state: &State) -> Result<Files, String> {
         );
     }
 
-    let has_projects = state.stores_projects() || state.list::<kind::Project>().next().is_some();
-    let least = if has_projects {
-        FeatureLevel::PROJECTS
-    } else {
-        FeatureLevel::FLOOR
-    };
     let manifest = Manifest {
         release: env!("CARGO_PKG_VERSION").to_owned(),
-        feature_level: state.feature_level().max(least),
+        feature_level: state.feature_level().max(FeatureLevel::FLOOR),
         objects: objects.len(),
         volumes_without_home: volumes_without_home(state),
         inventory: inventory(state),

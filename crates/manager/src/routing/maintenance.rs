@@ -25,8 +25,6 @@ pub(crate) fn end_orphaned_maintenance(state: &State) -> Vec<Change> {
                 .get_by_name::<kind::Lease>(stack)
                 .is_none_or(|lease| !lease.is_partial())
             && state.services_in_stack(stack).next().is_none()
-            // These changes share a command with the scheduler's, which a refusal would block.
-            && state.admit_projects().is_ok()
     });
     orphans
         .filter_map(|orphan| state.edit_project(&orphan.name, |own| own.maintenance = None))

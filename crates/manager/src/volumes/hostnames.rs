@@ -12,7 +12,6 @@ use shoal_types::{
     Desired, Slot, TaskState,
     database::Database,
     fork,
-    format::FeatureLevel,
     object::{Homes, Service, Task, TaskSlot, Volume, kind},
     spec::{Mount, MountKind, ServiceMode, stack_of},
 };
@@ -102,12 +101,10 @@ fn has_data(state: &State, service: &Service) -> bool {
             && matches!(&mount.kind, MountKind::Volume { name, .. } | MountKind::PluginVolume { name, .. } if !name.is_empty())
     };
     // A database's image declares a volume, which its node reports only after the first start.
-    let has_data = container.mounts.iter().any(is_written_volume)
+    container.mounts.iter().any(is_written_volume)
         || host_paths::writes_host_path(task)
         || (spec.extensions.compose && Database::of_image(&container.image).is_some())
-        || anonymous::are_exclusive(state, service);
-    // An older node would ignore the name.
-    has_data && state.supports(FeatureLevel::GUARDS)
+        || anonymous::are_exclusive(state, service)
 }
 
 /// Returns the newest task of `slot`, or of the first slot, that has run under a name which its

@@ -51,13 +51,13 @@ pub struct History {
 }
 
 impl History {
-    /// Fails during an upgrade. An older manager would ignore a hold, and run the service.
+    /// Fails until the leader has converted the holds that an earlier release has stored.
     pub fn check_holds(&self) -> Result {
         if self.has_holds {
             return Ok(());
         }
         Err(Error::message(
-            "to stop, start, rename or migrate a project, first upgrade all managers: see shoal node ls",
+            "the leader is still converting this project from an earlier release: try again, or read its log",
         ))
     }
 

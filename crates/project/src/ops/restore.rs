@@ -17,14 +17,7 @@ use crate::{
         stack::Stack,
     },
     plan::safety::Safety,
-    run::{
-        checks,
-        context::Context,
-        ready,
-        restore_hazards::{self, Restoration},
-        retry::retry,
-        wait::Wait,
-    },
+    run::{checks, context::Context, ready, retry::retry, wait::Wait},
 };
 
 /// The seconds that the restored services get to start.
@@ -63,24 +56,7 @@ async fn send(
 pub async fn plan(cx: &Context, name: &str, mut request: ProjectRestoreRequest) -> Result<Restore> {
     request.user = cx.caller.user();
     let plan = send(cx, name, &request, true).await?;
-    let hazards = match &plan.hazards {
-        Some(found) => found.iter().map(Hazard::from).collect(),
-        None if request.data_only => {
-            return Err(Error::message(
-                "restoring only the data needs release 0.7.0 on the managers: upgrade them",
-            ));
-        }
-        // A leader of the previous release leaves this to its client.
-        None => {
-            let restore = Restoration {
-                installed: Some(plan.specs.clone()),
-                is_complete: plan.point.is_complete,
-                is_undo: request.undo,
-                ..Restoration::default()
-            };
-            Box::pin(restore_hazards::find(cx, name, &restore)).await?
-        }
-    };
+    let hazards = plan.hazards.iter().flatten().map(Hazard::from).collect();
 
     Ok(Restore {
         plan,

@@ -17,8 +17,8 @@ const TIMEOUT: Duration = Duration::from_secs(8);
 /// Returns when no migration runs. Their services remain as after a failure, if that is possible.
 pub(crate) async fn run(cx: &Context, stack: &Stack<'_>) -> Result {
     let history = retry(cx, async |_| Ok(cx.deployment_history(stack.0).await?)).await?;
+    // Without a lease, the deployment has ended, and a running migration is not its own.
     let Some(active) = history.active else {
-        cx.note("WARNING: a running migration is not stopped, because the leader runs an earlier release");
         return Ok(());
     };
 

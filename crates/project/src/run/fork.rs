@@ -54,13 +54,6 @@ pub async fn plan(cx: &Context, name: &str, request: &mut ForkRequest) -> Result
         .create_fork(name, request, true)
         .await?;
 
-    let wants_point = request.at.is_some() || !request.point.is_empty();
-    let has_donor = plan.volumes.iter().any(|own| !own.replaces.is_empty());
-    if wants_point == plan.point.is_empty() || has_donor == request.data_from.is_empty() {
-        return Err(Error::message(
-            "copying earlier data, or that of another project, needs release 0.7.0 on the managers: upgrade them",
-        ));
-    }
     (request.at, request.point) = (None, plan.point.clone());
     Ok(plan)
 }

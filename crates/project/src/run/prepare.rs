@@ -113,7 +113,7 @@ pub(crate) async fn run(
         check_support(cx, &deployment.stack, &deployment.desired),
         dry_run::send(cx, requests),
         deployment.read_outside(),
-        uploads.look_up(cx, &deployment.stack, &manager.features),
+        uploads.look_up(cx, &deployment.stack),
     );
     support?;
     let (answers, outside) = (answers?, outside?);

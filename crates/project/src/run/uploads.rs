@@ -7,10 +7,7 @@ use std::{
 };
 
 use http::StatusCode;
-use shoal_api_types::{
-    client::{Client, Endpoint, Filters},
-    wire::DeploymentVerdict,
-};
+use shoal_api_types::client::{Client, Endpoint, Filters};
 use shoal_compose::Loaded;
 
 use super::{retry::concurrently, survey::FullSurvey};
@@ -118,18 +115,12 @@ pub(crate) async fn read_earlier(
 
 impl Uploads {
     /// Asks the manager which contents it has.
-    pub async fn look_up(
-        self,
-        api: &Client,
-        stack: &Stack<'_>,
-        features: &DeploymentVerdict,
-    ) -> Result<Vec<Upload>> {
+    pub async fn look_up(self, api: &Client, stack: &Stack<'_>) -> Result<Vec<Upload>> {
         let lookups = self.0.into_iter().map(async |(path, mut content)| {
-            if !features.accepts_file_times || content.times.iter().all(Option::is_none) {
+            if content.times.iter().all(Option::is_none) {
                 content.times.clear();
             }
-            let archive = Archive::read(content, features.accepts_file_parts);
-            let archive = archive
+            let archive = Archive::read(content)
                 .map_err(Error::file("read"))
                 .map_err(failed_upload(&path))?;
             let id = match api.project_files(stack.0, archive.digest.as_str()).await {
@@ -259,7 +250,7 @@ mod tests {
             owner: (0, 0),
             attributes: &BTreeMap::new(),
         };
-        let archive = Archive::read(Content::read(&data, &options).unwrap(), false).unwrap();
+        let archive = Archive::read(Content::read(&data, &options).unwrap()).unwrap();
         change(&rows);
 
         let listener = UnixListener::bind(&socket).unwrap();

@@ -9,7 +9,7 @@ use openraft::{
         ClientWriteError, Fatal, ForwardReason, ForwardToLeader, LinearizableReadError, RaftError,
     },
 };
-use shoal_state::{Applied, Change, Command, State};
+use shoal_state::{Applied, Command, State};
 use shoal_types::RaftId;
 
 use super::{
@@ -54,10 +54,6 @@ impl Store {
     /// Encodes `command`. If it needs a higher feature level than the cluster has, it also raises the level, or is
     /// rejected before any member sees it.
     fn prepare(&self, command: Command) -> Result<Proposal, ProposeError> {
-        if command.changes.iter().any(Change::concerns_project) {
-            self.state().admit_projects()?;
-        }
-
         let failed = |error| ProposeError::Storage(StorageError::Encode(error));
         let (proposal, level) = Proposal::with_level(command).map_err(failed)?;
         let Some(raise) = self.state().admit(level)? else {

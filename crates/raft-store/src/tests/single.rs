@@ -321,7 +321,7 @@ async fn a_state_watcher_wakes_when_a_write_satisfies_its_condition() {
 }
 
 #[tokio::test]
-async fn writing_a_newer_field_raises_the_minimum_version_of_the_cluster() {
+async fn a_raised_feature_level_survives_a_restart() {
     let dir = tempfile::tempdir().expect("a directory");
     let store = lone(config(dir.path())).await;
     let propose = |change| {
@@ -335,20 +335,14 @@ async fn writing_a_newer_field_raises_the_minimum_version_of_the_cluster() {
 
     propose(Change::create_named(secret(1))).await.expect("new");
     assert_eq!(store.state().feature_level(), FeatureLevel::default());
-    let mut cluster = Box::new(Cluster::clone(
-        store.state().cluster().expect("it is there"),
-    ));
-    cluster.extensions.unlimited_logs = true;
-    let version = cluster.meta.version;
-    propose(Change::UpdateCluster { version, cluster })
-        .await
-        .expect("no node is too old");
-    assert_eq!(store.state().feature_level(), FeatureLevel::GUARDS);
+    let raise = store.state().raise_to_floor().expect("no node is too old");
+    propose(raise).await.expect("no node is too old");
+    assert_eq!(store.state().feature_level(), FeatureLevel::FLOOR);
 
     store.shutdown().await;
     let store = lone(config(dir.path())).await;
     let state = store.read().await.expect("the store is the leader");
-    assert_eq!(state.feature_level(), FeatureLevel::GUARDS);
+    assert_eq!(state.feature_level(), FeatureLevel::FLOOR);
     assert_eq!(state.list::<kind::Secret>().count(), 1);
     store.shutdown().await;
 }

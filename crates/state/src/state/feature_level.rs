@@ -1,11 +1,6 @@
 //! The cluster's feature level, which prevents storing data that nodes with an older release cannot handle.
 
-use shoal_types::{
-    NodeId,
-    format::FeatureLevel,
-    object::{Node, NodeDescription},
-    spec::Role,
-};
+use shoal_types::{NodeId, format::FeatureLevel, object::NodeDescription};
 
 use super::State;
 use crate::{Change, Rejection};
@@ -46,25 +41,6 @@ impl State {
     pub fn stores_projects(&self) -> bool {
         self.cluster()
             .is_some_and(|own| own.extensions.stores_projects)
-    }
-
-    /// Like [`Self::admit`], for a command that [concerns a project](Change::concerns_project).
-    /// Only the managers count, so that a worker which is down does not block these commands.
-    pub fn admit_projects(&self) -> Result<(), Rejection> {
-        if self.stores_projects() {
-            return Ok(());
-        }
-        self.nodes()
-            .filter(|node| node.spec.role == Role::Manager || node.manager.is_some())
-            .try_for_each(|node| check_support(node.id, &node.description, FeatureLevel::PROJECTS))
-    }
-
-    /// Rejects a manager that could not read the log.
-    pub(super) fn admit_role(&self, node: &Node, role: Role) -> Result<(), Rejection> {
-        if role == Role::Manager && self.stores_projects() {
-            check_support(node.id, &node.description, FeatureLevel::PROJECTS)?;
-        }
-        Ok(())
     }
 
     /// Rejects a node that does not support the cluster's feature level.

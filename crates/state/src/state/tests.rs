@@ -784,7 +784,7 @@ fn ids_and_names_of_named_objects_are_separate_for_each_kind() {
 
 #[test]
 fn the_feature_level_rises_only_when_all_nodes_support_it_and_then_excludes_older_nodes() {
-    let level = FeatureLevel::GUARDS;
+    let level = FeatureLevel::CURRENT;
     let too_old = |id| Rejection::NodeTooOld {
         node: node_id(id),
         hostname: String::new(),

@@ -81,7 +81,7 @@ pub enum Action {
         start: Option<TaskId>,
     },
     /// Like `Backup`, for the data that a [capture](super::capture) has taken at `time`. Deletes
-    /// the snapshots, whatever the result. Needs feature level `CHANGES`.
+    /// the snapshots, whatever the result.
     Upload {
         cluster: ClusterId,
         volumes: Vec<Source>,

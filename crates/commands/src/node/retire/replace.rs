@@ -178,11 +178,6 @@ impl Replacement<'_> {
         if shown.steps.is_empty() {
             return Ok(Planned::Done(shown));
         }
-        if !shown.has_successor {
-            return Err(CliError::message(
-                "the leader runs the previous release, which cannot replace nodes. Upgrade the managers first",
-            ));
-        }
 
         let node = api.node(&shown.id).await?;
         let hosts = Box::pin(names::check(self.session, &node, &mut shown)).await?;

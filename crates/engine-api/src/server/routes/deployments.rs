@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use axum::extract::Path;
-use http::{HeaderMap, StatusCode};
+use http::StatusCode;
 use shoal_engine::clock::now;
 use shoal_manager::{
     State,
@@ -179,7 +179,6 @@ fn show_lease(state: &State, stack: &str) -> Option<wire::Lease> {
 pub(crate) async fn acquire(
     backend: Backend,
     caller: Caller,
-    headers: HeaderMap,
     Json(spec): Json<wire::LeaseSpec>,
 ) -> ApiResult<(StatusCode, Json<wire::Created>)> {
     check_stack(&caller, "Name", &spec.name)?;
@@ -188,7 +187,6 @@ pub(crate) async fn acquire(
     let id = LeaseId::from_random(rand::random());
     let manager = backend.manager()?;
     let state = manager.basis().await?;
-    super::holds::check_client(&state, &headers, &spec.name)?;
     let requester = caller
         .followed()
         .filter(|_| spec.restore.is_empty())

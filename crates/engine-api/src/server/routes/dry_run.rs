@@ -12,7 +12,6 @@ use shoal_manager::{
     protection_notes, retained_notes, snapshot_volumes,
 };
 use shoal_types::{
-    format::FeatureLevel,
     object::{Kind, kind},
     spec::stack_of,
 };
@@ -45,7 +44,7 @@ pub(super) async fn check(
 ) -> ApiResult<Json<wire::DeploymentVerdict>> {
     let state = backend.manager()?.basis().await?;
     if !query.text("timezone").is_empty() {
-        super::updates::time_zone(&state, query.text("timezone"))?;
+        super::updates::time_zone(query.text("timezone"))?;
     }
 
     let mut run = DryRun::new(&state);
@@ -70,13 +69,9 @@ pub(super) async fn check(
         can_encrypt: state
             .nodes()
             .all(|node| node.description.extensions.tunnel_key.is_some()),
-        // The client of the previous release still reads these four.
-        supports_projects: true,
-        supports_checks: true,
-        supports_storage: true,
-        supports_changes: true,
+        // The client of the previous release requires these two.
         accepts_file_times: true,
-        accepts_file_parts: state.supports(FeatureLevel::FILE_PARTS),
+        accepts_file_parts: true,
         traefik_labels: super::route_labels::reads_traefik_labels(&state),
         cdi_devices: devices.into_iter().cloned().collect(),
         ..wire::DeploymentVerdict::default()

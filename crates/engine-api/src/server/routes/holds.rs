@@ -1,12 +1,8 @@
 //! Holds and releases the services of a project. See [`shoal_manager::projects::holds`].
 
 use axum::extract::Path;
-use http::{HeaderMap, header::USER_AGENT};
-use shoal_manager::{State, projects::holds::OnHold};
-use shoal_types::{
-    object::project::Hold,
-    release::{FLOOR, Release},
-};
+use shoal_manager::projects::holds::OnHold;
+use shoal_types::object::project::Hold;
 
 use crate::server::{
     backend::Backend,
@@ -47,22 +43,4 @@ pub(super) fn of_update(query: &Query) -> ApiResult<OnHold> {
             "invalid hold {other:?}: expected keep or release"
         ))),
     }
-}
-
-/// Refuses the lease of a project with a hold to a client of the previous release. That client
-/// cannot see the hold, and would report a success although the services do not run.
-pub(super) fn check_client(state: &State, headers: &HeaderMap, stack: &str) -> ApiResult<()> {
-    let agent = headers.get(USER_AGENT).and_then(|own| own.to_str().ok());
-    let release = agent.and_then(|own| Release::parse(own.strip_prefix("shoal-cli/")?));
-    if release == Some(FLOOR)
-        && state
-            .project(stack)
-            .is_some_and(|own| own.body.hold.is_some())
-    {
-        return Err(ApiError::bad_request(format!(
-            "project {stack} is stopped, renamed or being migrated, which this client cannot handle: install Shoal {}",
-            env!("CARGO_PKG_VERSION")
-        )));
-    }
-    Ok(())
 }

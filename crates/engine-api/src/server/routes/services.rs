@@ -54,7 +54,7 @@ impl convert::Resolve for Resolve<'_> {
     }
 
     fn time_zone(&self, name: &str) -> Option<Zone> {
-        shoal_manager::time_zone::find(self.0, name)
+        Zone::named(name)
     }
 }
 

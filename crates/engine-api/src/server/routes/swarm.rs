@@ -1,8 +1,5 @@
 //! Creates, joins, updates, unlocks and leaves a swarm.
 
-use axum::{Extension, response::Response};
-use shoal_types::format::FeatureLevel;
-
 use super::swarm_input::{init_request, join_request, settings};
 use crate::{
     convert,
@@ -10,7 +7,6 @@ use crate::{
         backend::Backend,
         body::Json,
         error::{ApiError, ApiResult},
-        forward::leader_proxy::LeaderRequest,
         query::Query,
     },
     swarm::{ControlError, Rotation, SwarmState},
@@ -124,20 +120,6 @@ fn leave_marker(backend: &Backend) -> std::path::PathBuf {
 /// Tells a former member, which clients may still take for their cluster, from a standalone node.
 pub(super) fn has_left(backend: &Backend) -> bool {
     matches!(backend.membership.swarm(), SwarmState::Inactive) && leave_marker(backend).exists()
-}
-
-/// Forwards the spec of the swarm. A leader of the previous release would take a log limit of 0 for
-/// the default one, so the receiving manager refuses it while a node runs that release.
-pub(crate) async fn forward_spec(
-    backend: Backend,
-    Extension(leader): Extension<LeaderRequest>,
-) -> ApiResult<Response> {
-    let spec = wire::json::from_slice::<wire::SwarmSpec>(leader.body()).unwrap_or_default();
-    if let (Some(0), Some(control)) = (spec.task_defaults.log_limit, backend.membership.control()) {
-        let admitted = control.local_state().admit(FeatureLevel::GUARDS);
-        admitted.map_err(ControlError::from)?;
-    }
-    leader.send().await
 }
 
 pub(crate) async fn update(

@@ -158,7 +158,7 @@ pub(in crate::server) fn routes() -> Vec<Route> {
         POST   "/swarm/unlock"      Node,                      Admin            => swarm::unlock;
         GET    "/swarm"             Cluster,                   Admin            => swarm::inspect;
         GET    "/swarm/unlockkey"   Cluster,                   Admin            => swarm::unlock_key;
-        POST   "/swarm/update"      both(swarm::forward_spec), Admin            => swarm::update;
+        POST   "/swarm/update"      Cluster,                   Admin            => swarm::update;
         POST   "/swarm/reset-clock" Cluster,                   Admin            => swarm::reset_clock;
         POST   "/swarm/recover"     both(recovery::forward),   Admin            => recovery::recover;
         POST   "/swarm/check"       Cluster,                   Deploy(Filtered) => dry_run::check;

@@ -131,7 +131,7 @@ pub(super) fn sent_recipe(
     if let Some(policy) = &mut policy
         && let Some(name) = policy.options.get("timezone")
     {
-        policy.zone = time_zone(state, name)?;
+        policy.zone = time_zone(name)?;
     }
 
     // The services are deployed by now. Without their settings, only an image update is refused.
@@ -189,8 +189,8 @@ pub(super) fn show_recipe(state: &State, caller: &Caller, stack: &str) -> Option
     })
 }
 
-pub(super) fn time_zone(state: &State, name: &str) -> ApiResult<shoal_types::spec::Zone> {
-    shoal_manager::time_zone::find(state, name).ok_or_else(|| {
+pub(super) fn time_zone(name: &str) -> ApiResult<shoal_types::spec::Zone> {
+    shoal_types::spec::Zone::named(name).ok_or_else(|| {
         ApiError::bad_request(format!(
             "invalid x-updates.timezone {name:.100}: use a name such as Europe/Berlin"
         ))

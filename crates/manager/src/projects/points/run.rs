@@ -25,9 +25,7 @@ pub(crate) async fn run(store: &Store, hub: &Hub) {
 
 async fn advance_restores(store: &Store) {
     let mut states = store.watch();
-    let has_work = |state: &Arc<State>| {
-        state.admit_projects().is_ok() && state.restores().any(|(_, own)| own.progress.is_active())
-    };
+    let has_work = |state: &Arc<State>| state.restores().any(|(_, own)| own.progress.is_active());
 
     while states.wait_for(has_work).await.is_ok() {
         let state = store.state();

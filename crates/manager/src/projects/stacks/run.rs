@@ -223,9 +223,7 @@ pub(crate) fn has_node_ahead(state: &State) -> bool {
 }
 
 fn nodes_to_ask(state: &State, stack: &str) -> Vec<(Timestamp, NodeId)> {
-    // The answers cannot be stored until all managers are upgraded.
-    let Some((_, removal)) = in_progress(state, stack).filter(|_| state.admit_projects().is_ok())
-    else {
+    let Some((_, removal)) = in_progress(state, stack) else {
         return Vec::new();
     };
     let nodes = removal

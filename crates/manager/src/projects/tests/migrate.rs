@@ -2,19 +2,18 @@
 
 use serde_json::json;
 use shoal_raft_store::{
-    Change, Command, Rejection, State,
+    Change, State,
     migrate::{self as shapes, RENAME_LABEL, STOPPED_LABEL},
 };
 use shoal_types::{
     Confined, Version,
-    format::FeatureLevel,
     object::{
         AnyNamed, Config, Expiry, File, Fork, Named, NamedKind, StackRemoval,
         earlier::{FollowState, RestoreState, StackState},
         kind,
         project::{Held, Hold, LeftData},
     },
-    spec::{Role, ServiceMode},
+    spec::ServiceMode,
 };
 
 use super::{World, renaming};
@@ -216,31 +215,4 @@ fn the_records_of_a_project_read_the_same_before_and_after_their_conversion() {
                 .all(|node| node.extensions.missed_removals.is_empty())
         );
     }
-}
-
-#[test]
-fn only_an_older_manager_delays_the_conversion_and_none_is_added_afterwards() {
-    let mut world = World::new();
-    let mut older = Box::new(testing::node(2));
-    (older.spec.role, older.manager) = (Role::Worker, None);
-    assert!(older.description.extensions.feature_level < FeatureLevel::PROJECTS);
-    world.apply([Change::CreateNode(older.clone())]);
-    assert!(world.state.admit_projects().is_ok());
-
-    older.spec.role = Role::Manager;
-    let promotion = Command {
-        at: world.now,
-        changes: vec![Change::UpdateNodeSpec {
-            id: older.id,
-            version: world.state.node(&older.id).unwrap().meta.version,
-            spec: older.spec,
-        }],
-    };
-    let mut mixed = world.state.clone();
-    mixed.apply(Version(99), &promotion).unwrap();
-    assert!(mixed.admit_projects().is_err());
-
-    world.held("shop_db", &Hold::Stopped);
-    let refused = world.state.apply(Version(99), &promotion).unwrap_err();
-    assert!(matches!(refused, Rejection::NodeTooOld { .. }), "{refused}");
 }

@@ -33,17 +33,13 @@ pub(crate) struct Archive {
 }
 
 impl Archive {
-    /// Reads all files. Unless `may_cut` is set, the archive has one part.
-    pub(crate) fn read(content: Content, may_cut: bool) -> io::Result<Self> {
+    /// Reads all files.
+    pub(crate) fn read(content: Content) -> io::Result<Self> {
         let members = content.entries.iter().map(|entry| {
             let name = entry.name.as_os_str().as_encoded_bytes();
             (name, entry.header.size().unwrap_or_default())
         });
-        let mut ranges = cut(&members.collect::<Vec<_>>());
-        if !may_cut {
-            ranges.truncate(1);
-            ranges[0].end = content.entries.len();
-        }
+        let ranges = cut(&members.collect::<Vec<_>>());
 
         let (mut digests, mut parts, first_names) = (Vec::new(), Vec::new(), content.first_names());
         for range in &ranges {

@@ -70,10 +70,7 @@ fn deploy(text: &str, files: &[(&str, u64)], earlier: &Earlier) -> Result<Deploy
         pin(
             &mut desired,
             &path,
-            archive::Archive::read(content, true)
-                .unwrap()
-                .digest
-                .as_str(),
+            archive::Archive::read(content).unwrap().digest.as_str(),
             None,
         );
     }

@@ -16,7 +16,6 @@ pub(super) fn create(tx: &mut Transaction<'_>, node: &Node) -> Result<(), Reject
         return Err(Rejection::exists(Kind::Node, node.id));
     }
     tx.admit_node(node.id, &node.description)?;
-    tx.admit_role(node, node.spec.role)?;
     let mut node = node.clone();
     node.meta = tx.created();
     tx.set(ObjectChange::node(None, Some(Arc::new(node))));
@@ -31,7 +30,6 @@ pub(super) fn update_spec(
 ) -> Result<(), Rejection> {
     let node = tx.existing_node(id)?;
     check_version(Kind::Node, id, node.meta.version, version)?;
-    tx.admit_role(node, spec.role)?;
     update(tx, id, |node| node.spec.clone_from(spec))
 }
 

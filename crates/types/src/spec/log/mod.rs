@@ -6,28 +6,16 @@ mod tag;
 use std::collections::BTreeMap;
 
 pub use destination::{Address, Destination, Host, Packing, SyslogFormat, Tls};
-use serde::{Deserialize, Serialize, Serializer};
+use serde::{Deserialize, Serialize};
 pub use tag::TagPart;
 
-use crate::{
-    format::{self, FeatureLevel},
-    units::{self, Base, SizeError},
-};
+use crate::units::{self, Base, SizeError};
 
 /// A log driver's name and options. An empty name selects the node's default driver.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LogDriver {
-    #[serde(serialize_with = "guarded")]
     pub name: String,
     pub options: BTreeMap<String, String>,
-}
-
-/// A leader of the previous release would start the tasks on nodes that lack the plugin.
-fn guarded<S: Serializer>(name: &str, serializer: S) -> Result<S::Ok, S::Error> {
-    if LogDriver::names_plugin(name) {
-        format::require_level(FeatureLevel::GUARDS);
-    }
-    serializer.serialize_str(name)
 }
 
 /// The local retention that a [`LogDriver`] requests. Settings that it does not specify are `None`.

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use serde::{Deserialize, Serialize, Serializer};
+use serde::{Deserialize, Serialize};
 
 use super::{
     Route, RouteError,
@@ -11,7 +11,6 @@ use super::{
     },
 };
 use crate::{
-    format::{self, FeatureLevel},
     spec::{ServiceSpec, name::check_reference},
     units,
 };
@@ -60,15 +59,8 @@ pub struct ProxyOptions {
     /// The requests that a client may send at once; `None` selects [`Rate::requests`].
     pub burst: Option<u32>,
     /// The host that tasks see in requests. Their redirects stay on the route's own host.
-    #[serde(skip_serializing_if = "Option::is_none", serialize_with = "stand_in")]
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub stands_for: Option<String>,
-}
-
-/// A router of the previous release would pass on the redirects to production.
-#[expect(clippy::ref_option, reason = "serde passes a reference to the field")]
-fn stand_in<S: Serializer>(host: &Option<String>, serializer: S) -> Result<S::Ok, S::Error> {
-    format::require_level(FeatureLevel::GUARDS);
-    host.serialize(serializer)
 }
 
 /// The service that decides whether a request is admitted.

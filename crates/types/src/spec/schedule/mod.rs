@@ -7,14 +7,10 @@ mod tests;
 use std::{str::FromStr, time::Duration};
 
 use jiff::tz::TimeZone;
-use serde::{Deserialize, Serialize, Serializer};
+use serde::{Deserialize, Serialize};
 
 pub use self::cron::{Cron, ScheduleError};
-use crate::{
-    Timestamp,
-    format::{self, FeatureLevel},
-    units,
-};
+use crate::{Timestamp, units};
 
 /// When a job runs, and how late, overlapping and long runs are handled.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -48,7 +44,7 @@ pub enum Overlap {
 ///
 /// A name is looked up each time that it is used, so a job follows every change of the zone's
 /// offset. Only the leader does that, and `apply` merely compares zones.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Zone(String);
 
 impl Zone {
@@ -67,16 +63,6 @@ impl Zone {
             "" => Some(TimeZone::UTC),
             text => TimeZone::posix(text).or_else(|_| TimeZone::get(text)).ok(),
         }
-    }
-}
-
-impl Serialize for Zone {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        // A leader of the previous release reads only rules, and would never run the job.
-        if !self.0.is_empty() && TimeZone::posix(&self.0).is_err() {
-            format::require_level(FeatureLevel::GUARDS);
-        }
-        serializer.serialize_newtype_struct("Zone", &self.0)
     }
 }
 

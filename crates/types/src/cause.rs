@@ -32,6 +32,8 @@ pub enum TaskCause {
     PullFailed,
     /// The image has no variant for the node's platform.
     WrongPlatform,
+    /// The task waits, because nodes lack the [capacity](crate::capacity) for it.
+    NoRoom,
 }
 
 impl TaskCause {
@@ -48,6 +50,7 @@ impl TaskCause {
             _ if text.contains(TaskStatus::MOVING_TO) => Some(Self::DataMoving),
             _ if text.ends_with(TaskStatus::RESTORING) => Some(Self::DataMoving),
             _ if text.ends_with(TaskStatus::CONVERTING) => Some(Self::DataMoving),
+            _ if text.contains(TaskStatus::NO_ROOM) => Some(Self::NoRoom),
             _ if !text.contains(TaskStatus::NO_IMAGE) => None,
             _ if text.contains(TaskStatus::NO_PLATFORM) => Some(Self::WrongPlatform),
             _ => Some(Self::PullFailed),
@@ -83,6 +86,8 @@ impl TaskStatus {
     pub const RESTORING: &str = " is being restored";
     /// The end of the error for [`TaskCause::DataMoving`] during a conversion.
     pub const CONVERTING: &str = " is being converted to btrfs";
+    /// Part of the error for [`TaskCause::NoRoom`].
+    pub const NO_ROOM: &str = "no room for more tasks";
 
     /// Part of the error for [`TaskCause::PullFailed`], in Docker's words. The image follows.
     pub const NO_IMAGE: &str = "No such image: ";

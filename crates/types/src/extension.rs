@@ -208,6 +208,8 @@ extensions! {
         270 => tasks_with_replaced_paths: std::collections::BTreeSet<crate::TaskId>;
         /// The log plugins that do not take a container's output, each with the cause.
         344 => log_plugin_faults: BTreeMap<String, String>;
+        /// The memory and process IDs that the node may use.
+        345 => capacity: crate::capacity::Capacity;
     }
 
     /// Extension fields of a [`Service`](crate::object::Service).

@@ -11,6 +11,7 @@
 mod allow;
 pub mod anonymous;
 pub mod behavior;
+pub mod capacity;
 mod cause;
 pub mod check;
 pub mod coverage;

@@ -44,8 +44,8 @@ pub use key::{DataKey, KeyError};
 pub use peers::{Lane, Line, NoPeers, Peer, PeerError, Peers, SnapshotBody};
 pub use router::Router;
 pub use shoal_state::{
-    AddressOwner, Applied, Change, Command, ObjectChange, Rejection, State, StoredObject, Table,
-    VolumeChange, migrate, specs_of,
+    AddressOwner, Applied, Change, Command, Demand, ObjectChange, Rejection, State, StoredObject,
+    Table, VolumeChange, migrate, specs_of,
 };
 
 pub use stalls::STALL_WINDOW;

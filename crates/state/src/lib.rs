@@ -16,6 +16,6 @@ mod volume_change;
 pub use command::{Applied, Change, Command};
 pub use object_change::ObjectChange;
 pub use rejection::Rejection;
-pub use state::{AddressOwner, State, migrate, snapshot::StoredObject, specs_of};
+pub use state::{AddressOwner, Demand, State, migrate, snapshot::StoredObject, specs_of};
 pub use table::Table;
 pub use volume_change::VolumeChange;

@@ -12,6 +12,7 @@ use crate::{ObjectChange, Table};
 impl State {
     /// Applies `change` to the tables and all indexes.
     pub(super) fn set(&mut self, change: &ObjectChange) {
+        self.totals.note(change);
         match change {
             ObjectChange::Cluster { after, .. } => self.cluster.clone_from(after),
             ObjectChange::Node { before, after } => {

@@ -1,6 +1,7 @@
 //! The replicated state and the queries on it.
 
 mod apply;
+mod demand;
 mod feature_level;
 mod forks;
 mod images;
@@ -26,7 +27,7 @@ use shoal_types::{
     spec::Protocol,
 };
 
-pub use self::images::specs_of;
+pub use self::{demand::Demand, images::specs_of};
 use crate::Table;
 
 /// The replicated state as of one commit. Copies are cheap and independent.
@@ -76,6 +77,7 @@ pub struct State {
     earlier_records: Table<String, ()>,
     /// The services whose current or previous spec has the hold of an earlier release.
     labelled: Table<ServiceId, ()>,
+    totals: demand::Totals,
 }
 
 /// The holder of an address in a network.
@@ -146,6 +148,10 @@ impl State {
     /// Returns all tasks, ordered by service and then by id.
     pub fn tasks(&self) -> impl Iterator<Item = &Arc<Task>> {
         self.tasks.values()
+    }
+
+    pub fn node_count(&self) -> usize {
+        self.nodes.len()
     }
 
     pub fn service_count(&self) -> usize {
@@ -267,7 +273,14 @@ impl State {
     }
 
     /// Makes `task` share its spec with its service if they are equal, so that the spec is in memory only once.
+    /// Likewise for the labels, which it shares with another task.
     fn share_spec(&self, task: &mut Task) {
+        if let Some(other) = self.tasks_of(task.service).next()
+            && other.service_labels == task.service_labels
+        {
+            task.service_labels = other.service_labels.clone();
+        }
+
         let Some(service) = self.service(&task.service) else {
             return;
         };

@@ -85,6 +85,13 @@ impl Control {
         self.quorum.borrow().clone()
     }
 
+    /// Returns a receiver that changes when the quorum is next lost or restored.
+    pub fn watch_quorum(&self) -> watch::Receiver<Option<Arc<NoQuorum>>> {
+        let mut quorum = self.quorum.clone();
+        quorum.mark_unchanged();
+        quorum
+    }
+
     /// Receives every commit from now on.
     pub fn changes(&self) -> Commits {
         self.store.changes()

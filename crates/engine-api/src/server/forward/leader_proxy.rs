@@ -121,6 +121,9 @@ impl LeaderRequest {
         let mut backoff = Backoff::new(MIN_BACKOFF, MAX_BACKOFF);
         loop {
             let error = match self.attempt().await {
+                Attempt::Done(Ok(response)) if !self.allows_stale_read && is_stale(&response) => {
+                    ControlError::NoLeader { leader: None }.into()
+                }
                 Attempt::Done(result) => return result,
                 Attempt::Retry(error) => error,
             };
@@ -156,7 +159,7 @@ impl LeaderRequest {
     }
 
     async fn serve_locally(&self) -> Attempt {
-        let response = self.handler.call(&self.backend, self.request()).await;
+        let response = serve_and_mark(&self.backend, &self.handler, self.request()).await;
         match response.extensions().get::<NotLeader>() {
             Some(_) => Attempt::no_leader(),
             None => Attempt::Done(Ok(response)),
@@ -206,7 +209,7 @@ pub(in crate::server) async fn serve_forwarded(
     request: Request,
 ) -> Response {
     let mut response = match backend.membership.control() {
-        Some(_) => handler.call(backend, request).await,
+        Some(_) => serve_and_mark(backend, handler, request).await,
         // This node was demoted or removed after the sender chose it.
         None => ApiError::not_the_leader().into_response(),
     };
@@ -217,10 +220,33 @@ pub(in crate::server) async fn serve_forwarded(
     response
 }
 
+/// Serves a request on this manager, and marks a read as stale if the quorum was lost at any time
+/// meanwhile. The read then has the local state, even if this manager was the leader at its start.
+async fn serve_and_mark(backend: &Backend, handler: &Handler, request: Request) -> Response {
+    let is_read = request.method() == Method::GET;
+    let control = backend.membership.control().filter(|_| is_read);
+    let quorum = control.map(|control| control.watch_quorum());
+    let mut response = handler.call(backend, request).await;
+
+    if let Some(quorum) = &quorum {
+        let lost = quorum.borrow();
+        if let Some(lost) = &*lost {
+            mark_stale(&mut response, &lost.to_string());
+        } else if lost.has_changed() {
+            mark_stale(&mut response, "The swarm had no leader during the request.");
+        }
+    }
+    response
+}
+
 /// Whether the body has a known length that is small enough to buffer.
 pub(crate) fn is_short(body: &Body) -> bool {
     let length = body.size_hint().exact();
     length.is_some_and(|length| length <= BODY_LIMIT as u64)
+}
+
+fn is_stale(response: &Response) -> bool {
+    response.headers().contains_key(header::WARNING)
 }
 
 /// Adds the warning that HTTP caches use for a stale response (RFC 7234, 5.5.1).

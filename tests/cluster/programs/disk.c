@@ -1,5 +1,6 @@
 /* An LD_PRELOAD library that delays every flush by the milliseconds in the file DISK_DELAY_FILE.
- * A negative number makes flushes fail. Each flush appends a byte to DISK_DELAY_FILE.count. */
+ * With -1, flushes fail. With -2, they report a success without writing anything.
+ * Each flush appends a byte to DISK_DELAY_FILE.count. */
 #define _GNU_SOURCE
 #include <errno.h>
 #include <fcntl.h>
@@ -9,10 +10,12 @@
 #include <time.h>
 #include <unistd.h>
 
-static int disk_fails(void) {
+enum { FAIL = -1, SKIP = -2 };
+
+static int flush(long call, int file) {
     const char *path = getenv("DISK_DELAY_FILE");
     if (!path)
-        return 0;
+        return (int)syscall(call, file);
     char text[32] = {0};
     int fd = open(path, O_RDONLY | O_CLOEXEC);
     long delay = fd >= 0 && read(fd, text, sizeof text - 1) > 0 ? atol(text) : 0;
@@ -29,14 +32,17 @@ static int disk_fails(void) {
             abort();
         close(fd);
     }
-    errno = EIO;
-    return delay < 0;
+    if (delay == FAIL) {
+        errno = EIO;
+        return -1;
+    }
+    return delay == SKIP ? 0 : (int)syscall(call, file);
 }
 
 int fsync(int fd) {
-    return disk_fails() ? -1 : (int)syscall(SYS_fsync, fd);
+    return flush(SYS_fsync, fd);
 }
 
 int fdatasync(int fd) {
-    return disk_fails() ? -1 : (int)syscall(SYS_fdatasync, fd);
+    return flush(SYS_fdatasync, fd);
 }

@@ -167,6 +167,10 @@ impl Cluster {
         &self.hosts
     }
 
+    pub fn hosts_mut(&mut self) -> &mut [Host] {
+        &mut self.hosts
+    }
+
     pub fn addr(&self, i: usize) -> Ipv4Addr {
         assert!(i < self.len(), "there is no host {i}");
         host_address(i)

@@ -191,6 +191,13 @@ impl Host {
         self.set("flush-time", "-1");
     }
 
+    /// Makes the daemon's disk flushes succeed without writing anything, until a flush time is set.
+    /// Requires [`Host::with_slow_disk`].
+    #[track_caller]
+    pub fn skip_flushes(&self) {
+        self.set("flush-time", "-2");
+    }
+
     /// Waits for the daemon to exit, and returns its exit code.
     #[track_caller]
     pub fn wait_end(&mut self) -> Option<i32> {

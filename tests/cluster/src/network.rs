@@ -75,7 +75,7 @@ impl Network {
         ok(self.command("ip").args(["link", "set", "lo", "up"]))
     }
 
-    pub(crate) fn exists(&self) -> bool {
+    pub fn exists(&self) -> bool {
         std::path::Path::new("/run/netns").join(&self.name).exists()
     }
 

@@ -8,6 +8,7 @@ mod exhaustion;
 pub(crate) mod failover;
 mod failover_slow;
 mod harness;
+mod linearizable;
 mod node_loss;
 mod outages;
 mod recovery;

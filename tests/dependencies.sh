@@ -221,7 +221,7 @@ slow_dependencies() {
     done
 }
 
-earlier_releases() {
+previous_release() {
     install_packages git zstd
     SHOAL_RELEASES=${SHOAL_RELEASES:-$(tests/releases.sh)}
     export SHOAL_RELEASES

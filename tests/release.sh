@@ -10,7 +10,7 @@
 #   x86_64      runs the optimised program in a virtual machine without glibc
 #   aarch64     the same in an emulated ARM machine, with the runtime's seccomp and isolation tests
 #   tutorial    follows the tutorial with the optimised program, and installs its client on the laptop
-#   upgrade     upgrades clusters of earlier releases to the optimised program, under load
+#   upgrade     upgrades clusters of the previous release to the optimised program, under load
 #   cargo       runs a service with the program of the step "install"
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -62,7 +62,7 @@ test_dist() {
 step_tutorial() { SHOAL_TEST_INSTALLER=$dist/install.sh test_dist manual::tutorial::; }
 
 step_upgrade() {
-    [ -n "${SHOAL_RELEASES:-}" ] || die "the step upgrade needs the earlier releases: run tests/releases.sh, and set SHOAL_RELEASES"
+    [ -n "${SHOAL_RELEASES:-}" ] || die "the step upgrade needs the previous release: run tests/releases.sh, and set SHOAL_RELEASES"
     test_dist with_releases::rolling::
 }
 

@@ -1,11 +1,11 @@
 #!/usr/bin/env bash
-# Builds the program of each release from its commit, for the upgrade tests, and prints the
+# Builds the program of the previous release from its commit, for the upgrade tests, and prints the
 # directory to use as SHOAL_RELEASES. Needs the full Git history.
-#   tests/releases.sh [VERSION-COMMIT...]   the default is all releases
+#   tests/releases.sh [VERSION-COMMIT...]   builds other releases, such as for a fixture
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-[ $# -gt 0 ] || set -- 0.1.0-7941051 0.2.0-6bbf8ac 0.3.0-6f166df 0.4.0-9b55309 0.5.0-7fae877 0.6.0-696c384
+[ $# -gt 0 ] || set -- 0.7.0-a5c88a8
 cache=${XDG_CACHE_HOME:-$HOME/.cache}/shoal-tests/releases
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT

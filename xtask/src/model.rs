@@ -18,7 +18,7 @@ struct Rule {
 
 const RULES: &[Rule] = &[
     Rule {
-        texts: &[" 0.1.0", " 0.2.0", " 0.3.0", " 0.4.0", " 0.5.0"],
+        texts: &[" 0.1.0", " 0.2.0", " 0.3.0", " 0.4.0", " 0.5.0", " 0.6.0"],
         scope: "",
         exceptions: &["image/src/index.rs"],
         advice: "only readers of stored data may name a release before shoal_types::release::FLOOR",

@@ -15,7 +15,7 @@ pub(crate) struct Conditions {
     pub(crate) full: bool,
     pub(crate) wireguard: bool,
     pub(crate) rootless: bool,
-    /// The binaries of earlier releases are available.
+    /// The binary of the previous release is available.
     pub(crate) releases: bool,
     pub(crate) compose: bool,
 }
@@ -70,7 +70,7 @@ pub(crate) fn skips(conditions: Conditions) -> Vec<Skip> {
         (
             !conditions.releases,
             "::with_releases::",
-            "SHOAL_RELEASES names no directory with earlier releases; tests/releases.sh builds them",
+            "SHOAL_RELEASES names no directory with the previous release; tests/releases.sh builds it",
         ),
         (
             !conditions.compose,
@@ -105,7 +105,7 @@ pub(crate) fn allows_rootless() -> bool {
         && std::fs::File::open("/dev/net/tun").is_ok()
 }
 
-/// Returns the directory with earlier releases, if `SHOAL_RELEASES` is set.
+/// Returns the directory with the previous release, if `SHOAL_RELEASES` is set.
 pub(crate) fn releases() -> anyhow::Result<Option<PathBuf>> {
     let named = std::env::var_os("SHOAL_RELEASES").filter(|path| !path.is_empty());
     let directory = named.map(std::fs::canonicalize).transpose();

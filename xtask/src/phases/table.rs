@@ -27,7 +27,7 @@ const fn alone(name: &'static str, command: &'static str) -> Phase {
 const fn slow(name: &'static str, command: &'static str) -> Phase {
     Phase {
         after: &["build"],
-        prerequisites: "earlier_releases",
+        prerequisites: "previous_release",
         limit_minutes: 180.0,
         ..alone(name, command)
     }
@@ -109,7 +109,7 @@ pub(super) const PHASES: &[Phase] = &[
     },
     Phase {
         after: &["dist-build"],
-        prerequisites: "default_dependencies; ci_dependencies; slow_dependencies; earlier_releases",
+        prerequisites: "default_dependencies; ci_dependencies; slow_dependencies; previous_release",
         ..alone("release-x86_64", "tests/release.sh x86_64 tutorial upgrade")
     },
     Phase {

@@ -291,3 +291,41 @@ fn elsewhere(port: &Port) -> JoinAnswer {
     let leader = address::leader(&port.store);
     JoinAnswer::Elsewhere { leader }
 }
+
+#[cfg(test)]
+mod tests {
+    use shoal_types::{Version, format::FeatureLevel, spec::Availability};
+
+    use super::*;
+    use crate::testing;
+
+    #[test]
+    fn a_node_of_a_release_before_the_floor_cannot_join() {
+        let mut changes = testing::cluster_changes();
+        let Change::CreateCluster(cluster) = &mut changes[0] else {
+            panic!("the first change creates the cluster");
+        };
+        cluster.trust.root_key = vec![1];
+        let secret = cluster.trust.worker_secret;
+        let (mut state, at) = (State::default(), Timestamp::EPOCH);
+        state.apply(Version(1), &Command { at, changes }).unwrap();
+
+        let join = |level| {
+            let mut description = testing::node(2).description;
+            description.data_addr = None;
+            description.extensions.feature_level = level;
+            let request = JoinRequest {
+                secret,
+                node: testing::node_id(2),
+                signing_request: Vec::new(),
+                availability: Availability::Active,
+                description,
+                now: at,
+            };
+            check_join(&state, &request, SocketAddr::from(([10, 0, 0, 2], 1)), at)
+        };
+        assert_eq!(join(FeatureLevel::FLOOR).unwrap(), Role::Worker);
+        let refusal = join(FeatureLevel(FeatureLevel::FLOOR.0 - 1)).unwrap_err();
+        assert!(matches!(refusal, JoinError::Release(_)), "{refusal}");
+    }
+}

@@ -516,10 +516,29 @@ fn clip(text: &mut String) {
 
 #[cfg(test)]
 mod tests {
-    use shoal_types::{Desired, TaskState};
+    use shoal_raft_store::{Change, Command};
+    use shoal_types::{Desired, TaskState, Timestamp, Version, format::FeatureLevel};
 
     use super::*;
     use crate::testing;
+
+    #[test]
+    fn a_node_of_a_release_before_the_floor_is_refused_until_it_is_upgraded() {
+        let mut old = testing::node(1);
+        old.description.extensions.feature_level = FeatureLevel(FeatureLevel::FLOOR.0 - 1);
+        // The node joined before the cluster had a level.
+        let mut changes = testing::cluster_changes();
+        if let Change::CreateCluster(cluster) = &mut changes[0] {
+            cluster.extensions.feature_level = FeatureLevel::default();
+        }
+        changes.push(Change::CreateNode(Box::new(old.clone())));
+        let (mut state, at) = (State::default(), Timestamp::EPOCH);
+        state.apply(Version(1), &Command { at, changes }).unwrap();
+
+        let refusal = check_node(&state, old.id, &old.description).unwrap_err();
+        assert!(refusal.to_string().contains("install Shoal"), "{refusal}");
+        assert!(check_node(&state, old.id, &testing::node(1).description).is_ok());
+    }
 
     #[test]
     fn a_set_is_new_when_orders_change_but_not_for_what_the_node_reported() {

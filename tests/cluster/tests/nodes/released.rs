@@ -1,9 +1,12 @@
-//! Later builds open the data of every release, accept its commands, and replace it in a running cluster.
+//! This build opens the data of every release, and replaces the previous one in a running cluster.
 //!
 //! `testdata/released` holds a small data root of each release, as `kill -9` left it. From 0.5.0
-//! on, each continues the one before it.
+//! on, each continues the one before it. `make.py` there describes the other fixtures.
 
+mod backups;
+mod floor;
 mod interrupted;
+mod projects;
 pub(crate) mod with_releases;
 
 use std::{
@@ -12,8 +15,22 @@ use std::{
     process::Command,
 };
 
-use cluster_tests::{Host, line::shoal, wait_for};
+use cluster_tests::{Host, line::shoal, release_other_mounts, wait_for};
+use nix::sched::{CloneFlags, unshare};
 use serde_json::Value;
+
+const FIXTURES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/testdata/released");
+
+/// Returns the directory of each release's fixtures.
+fn releases() -> Vec<PathBuf> {
+    let entries = fs::read_dir(FIXTURES).unwrap();
+    let paths = entries.map(|entry| entry.unwrap().path());
+    paths.filter(|path| path.is_dir()).collect()
+}
+
+fn version(release: &Path) -> &str {
+    release.file_name().unwrap().to_str().unwrap()
+}
 
 fn unpack(archive: &Path, into: &Path) {
     fs::create_dir_all(into).unwrap();
@@ -23,6 +40,33 @@ fn unpack(archive: &Path, into: &Path) {
         .arg("-C")
         .arg(into);
     assert!(tar.status().unwrap().success(), "{}", archive.display());
+}
+
+/// Starts a host on a fixture whose stored data names files in `/srv`. The calling thread and its
+/// processes get their own `/srv`.
+fn open_with_files(fixture: &Path) -> Host {
+    let mount = |args: &[&str]| {
+        let mounted = Command::new("mount").args(args).status();
+        assert!(mounted.unwrap().success(), "mount {args:?}");
+    };
+    unshare(CloneFlags::CLONE_NEWNS).unwrap();
+    mount(&["--make-rslave", "/"]);
+    release_other_mounts().unwrap();
+    mount(&["-t", "tmpfs", "tmpfs", "/srv"]);
+
+    let host = Host::new().unwrap();
+    unpack(fixture, host.dir());
+    let mut copy = Command::new("cp");
+    let copied = copy.args(["-a", &host.path("srv/."), "/srv"]).status();
+    assert!(copied.unwrap().success());
+    fs::rename(host.path("data"), host.data_root()).unwrap();
+    // The instance ID names kernel objects, and would collide with another test.
+    fs::remove_file(format!("{}/instance", host.data_root())).unwrap();
+
+    // Unlike `into_local`, this keeps the backups on.
+    let mut host = host.with_args(&["--local"]);
+    host.start();
+    host
 }
 
 /// Collects the fields of `old` that are missing or different in `new`. Added fields are ignored.
@@ -46,9 +90,7 @@ fn differences(path: &str, old: &Value, new: &Value, found: &mut Vec<String>) {
 
 #[test]
 fn the_daemon_can_use_data_roots_written_by_earlier_releases() {
-    let kept = Path::new(env!("CARGO_MANIFEST_DIR")).join("testdata/released");
-    for release in fs::read_dir(kept).unwrap() {
-        let release = release.unwrap().path();
+    for release in releases() {
         let host = Host::new().unwrap();
         let data = PathBuf::from(host.data_root());
         unpack(&release.join("data.tar.zst"), &data);
@@ -70,8 +112,8 @@ fn the_daemon_can_use_data_roots_written_by_earlier_releases() {
                 .or_else(|| old["Spec"]["Name"].as_str());
             let new = host.json(&[kind, "inspect", name.unwrap()]);
             for (part, old) in old.as_object().unwrap() {
-                // The swarm updates these fields, and the data root has moved.
-                let passing = ["Version", "UpdatedAt", "Containers", "Mountpoint"];
+                // The swarm updates these fields, and the data root has moved to another host.
+                let passing = ["Version", "UpdatedAt", "Containers", "Mountpoint", "Peers"];
                 if !passing.contains(&part.as_str()) {
                     differences(&format!("{kind}.{part}"), old, &new[0][part], &mut found);
                 }
@@ -105,7 +147,7 @@ fn the_daemon_can_use_data_roots_written_by_earlier_releases() {
         if !release.ends_with("0.1.0") {
             containers_and_built_images_are_intact(&host);
         }
-        let version = release.file_name().unwrap().to_str().unwrap();
+        let version = version(&release);
         if version >= "0.4.0" {
             variables_and_snapshots_are_intact(&host);
         }
@@ -116,17 +158,20 @@ fn the_daemon_can_use_data_roots_written_by_earlier_releases() {
             renamed_volume_and_history_are_intact(&host);
         }
         if version >= "0.6.0" {
-            stopped_project_starts_with_its_data(&host);
+            stopped_project_starts_with_its_data(&host, "paused");
+        }
+        if version >= "0.7.0" {
+            stopped_project_starts_with_its_data(&host, "held");
         }
     }
 }
 
-fn stopped_project_starts_with_its_data(host: &Host) {
-    let replicas = "service ls --filter name=paused_db --format {{.Replicas}}";
-    assert_eq!(shoal(host, replicas), "0/0\n");
-    shoal(host, "project -p paused start");
+fn stopped_project_starts_with_its_data(host: &Host, name: &str) {
+    let replicas = format!("service ls --filter name={name}_db --format {{{{.Replicas}}}}");
+    assert_eq!(shoal(host, &replicas), "0/0\n");
+    shoal(host, &format!("project -p {name} start"));
 
-    let pid = host.wait_running("paused_db", 1)[0];
+    let pid = host.wait_running(&format!("{name}_db"), 1)[0];
     let row = fs::read_to_string(format!("/proc/{pid}/root/rows/f"));
     assert_eq!(row.unwrap(), "row\n");
 }

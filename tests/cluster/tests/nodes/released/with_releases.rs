@@ -1,16 +1,10 @@
-//! Tests that need the binaries of the releases, in the directory that `SHOAL_RELEASES` names.
+//! Tests that need the previous release's binary, in the directory that `SHOAL_RELEASES` names.
 
-mod backups;
-mod defaults;
+mod client;
 mod deployments;
 mod elections;
-mod floor;
-mod following;
-mod project_data;
 mod projects;
-mod projects_slow;
 mod rolling;
-mod storage_slow;
 
 use std::{
     collections::BTreeSet,
@@ -25,34 +19,36 @@ use cluster_tests::{
     wait_for,
 };
 
-/// Returns the directories of the releases, oldest first.
-fn releases() -> Vec<PathBuf> {
-    let directory = std::env::var_os("SHOAL_RELEASES").expect("SHOAL_RELEASES is set");
-    let entries = fs::read_dir(directory).unwrap();
-    let paths = entries.map(|entry| entry.unwrap().path());
-    let mut releases: Vec<PathBuf> = paths.filter(|path| path.is_dir()).collect();
-    assert!(!releases.is_empty(), "SHOAL_RELEASES has no releases");
-    releases.sort();
-    releases
-}
+const PREVIOUS: &str = "0.7.0";
 
-/// Unpacks the binary of the release `version` into `directory`, and returns its path.
-pub(crate) fn release(version: &str, directory: &Path) -> PathBuf {
-    let prefix = format!("{version}-");
-    let is_wanted = |path: &PathBuf| {
-        path.file_name()
-            .unwrap()
-            .to_string_lossy()
-            .starts_with(&prefix)
-    };
-    let release = releases().into_iter().find(is_wanted);
-    let release = release.unwrap_or_else(|| panic!("SHOAL_RELEASES has no release {version}"));
+/// Unpacks the binary of the previous release into `directory`, and returns its path.
+pub(crate) fn previous_release(directory: &Path) -> PathBuf {
+    let releases = std::env::var_os("SHOAL_RELEASES").expect("SHOAL_RELEASES is set");
+    let mut entries = fs::read_dir(releases).unwrap().map(Result::unwrap);
+    let prefix = format!("{PREVIOUS}-");
+    let release = entries.find(|own| own.file_name().to_string_lossy().starts_with(&prefix));
+    let release = release.unwrap_or_else(|| panic!("SHOAL_RELEASES has no release {PREVIOUS}"));
 
     let released = directory.join("shoal");
     let mut zstd = Command::new("zstd");
-    zstd.args(["-dq"]).arg(release.join("shoal.zst"));
+    zstd.args(["-dq"]).arg(release.path().join("shoal.zst"));
     assert!(zstd.arg("-o").arg(&released).status().unwrap().success());
     released
+}
+
+/// Runs the client `program` with the words of `line`; fails the test when it fails.
+#[track_caller]
+fn run_client(host: &Host, program: &Path, line: &str) {
+    let mut client = host.in_network(program);
+    client.args(["--host", &host.socket()]);
+    let output = client.args(line.split(' ')).output().unwrap();
+    assert!(output.status.success(), "{line}: {output:?}");
+}
+
+fn restart(host: &mut Host, program: &Path) {
+    host.stop_daemon();
+    host.set_binary(program);
+    host.start();
 }
 
 /// A standalone container. The old release starts it, and it must keep running during the upgrade.
@@ -104,16 +100,14 @@ impl Standalone {
 
 #[test]
 #[ignore = "needs SHOAL_RELEASES"]
-fn the_cli_keeps_every_command_and_flag_from_earlier_releases() {
-    let current = grammar(&binary(), "");
-    for version in ["0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0"] {
-        let programs = tempfile::tempdir().unwrap();
-        let released = grammar(&release(version, programs.path()), "");
-        assert!(released.contains(" service create --replicas"), "{version}");
+fn the_cli_keeps_every_command_and_flag_of_the_previous_release() {
+    let programs = tempfile::tempdir().unwrap();
+    let released = grammar(&previous_release(programs.path()), "");
+    assert!(released.contains(" service create --replicas"));
 
-        let missing: Vec<_> = released.difference(&current).collect();
-        assert!(missing.is_empty(), "{version} had {missing:?}");
-    }
+    let current = grammar(&binary(), "");
+    let missing: Vec<_> = released.difference(&current).collect();
+    assert!(missing.is_empty(), "{PREVIOUS} had {missing:?}");
 }
 
 /// Returns the subcommands and flags of `command`, recursively, as `--help` lists them.
@@ -149,15 +143,12 @@ fn grammar(program: &Path, command: &str) -> BTreeSet<String> {
 #[test]
 #[ignore = "needs SHOAL_RELEASES"]
 fn a_container_keeps_running_through_an_upgrade() {
-    for version in ["0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0"] {
-        let programs = tempfile::tempdir().unwrap();
-        let mut host = Host::new().unwrap();
-        host.set_binary(&release(version, programs.path()));
-        host.start();
-        let container = Standalone::start(&host);
-        host.stop_daemon();
-        host.set_binary(&binary());
-        host.start();
-        container.is_managed_by_the_new_build(&host);
-    }
+    let programs = tempfile::tempdir().unwrap();
+    let mut host = Host::new().unwrap();
+    host.set_binary(&previous_release(programs.path()));
+    host.start();
+    let container = Standalone::start(&host);
+
+    restart(&mut host, &binary());
+    container.is_managed_by_the_new_build(&host);
 }

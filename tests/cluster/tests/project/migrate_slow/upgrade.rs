@@ -1,17 +1,17 @@
-//! A migration that release 0.6.0 has left unfinished.
+//! A migration that the previous release has left unfinished.
 
 use nix::sys::signal::Signal;
 
 use super::{Docker, MIGRATE, Servers, inserts, interrupt, sh};
-use crate::nodes::released::with_releases::release;
+use crate::nodes::released::with_releases::previous_release;
 
 #[test]
-fn a_migration_of_release_0_6_0_is_finished_after_an_upgrade() {
+fn a_migration_of_the_previous_release_is_finished_after_an_upgrade() {
     // Before the commit, the next run creates the services again. After it, that only starts them.
     for phase in ["Copying the data", "Starting"] {
         let servers = &Servers::new(2);
         let (_docker, source) = (Docker::start(servers), servers.server(0));
-        let old = release("0.6.0", servers.home()).display().to_string();
+        let old = previous_release(servers.home()).display().to_string();
         sh(servers, &format!("{old} node add root@node2"));
         source.sh("cd /srv/shop; docker-compose up --detach; docker exec shop-web-1 sh -c 'echo photo >/uploads/a'");
         let load = inserts(servers, 5432);

@@ -1,4 +1,4 @@
-//! `shoal deploy` with clients and nodes of release 0.6.0.
+//! `shoal deploy` with clients and nodes of the previous release.
 
 use std::{fs, path::Path};
 
@@ -8,7 +8,7 @@ use cluster_tests::{
 };
 use serde_json::json;
 
-use super::release;
+use super::{previous_release, restart};
 
 /// Runs `shoal deploy` with the program `client`, and returns all of its output.
 fn deploy(host: &Host, client: &Path, version: &str, flags: &[&str]) -> String {
@@ -33,9 +33,10 @@ fn deploy(host: &Host, client: &Path, version: &str, flags: &[&str]) -> String {
 }
 
 #[test]
+#[ignore = "needs SHOAL_RELEASES"]
 fn old_and_new_clients_share_the_deployment_history_during_an_upgrade() {
     let programs = tempfile::tempdir().unwrap();
-    let (old, new) = (release("0.6.0", programs.path()), binary());
+    let (old, new) = (previous_release(programs.path()), binary());
     let mut cluster = Cluster::with_hosts(2, |_, mut host| {
         host.set_binary(&old);
         Ok(host)
@@ -67,14 +68,7 @@ fn old_and_new_clients_share_the_deployment_history_during_an_upgrade() {
     };
     for node in 0..2 {
         alternate(cluster.host(0));
-        // A time zone needs no upgrade of the other node.
-        let job =
-            "--mode replicated-job --schedule @daily --schedule-zone Europe/Berlin shoal/hello";
-        cluster_tests::line::shoal(cluster.host(0), &format!("service create -d {job}"));
-        let host = cluster.host_mut(node);
-        host.stop_daemon();
-        host.set_binary(&new);
-        host.start();
+        restart(cluster.host_mut(node), &new);
         cluster.wait_ready(0, 2);
     }
     let host = cluster.host(0);

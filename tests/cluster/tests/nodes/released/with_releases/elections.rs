@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use cluster_tests::{Cluster, Host, binary, wait_for};
 
-use super::release;
+use super::previous_release;
 use crate::faults::failover::{services, write};
 
 /// Both managers form the quorum, so every election and every write needs both releases.
@@ -12,7 +12,7 @@ use crate::faults::failover::{services, write};
 #[ignore = "needs SHOAL_RELEASES"]
 fn no_writes_are_lost_when_managers_of_different_versions_elect_a_leader() {
     let programs = tempfile::tempdir().unwrap();
-    let released = release("0.6.0", programs.path());
+    let released = previous_release(programs.path());
 
     for binaries in [[released.clone(), binary()], [binary(), released.clone()]] {
         let mut cluster = Cluster::with_hosts(2, |i, mut host| {

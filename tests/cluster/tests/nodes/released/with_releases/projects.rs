@@ -1,9 +1,9 @@
-//! Projects of release 0.5.0 after an upgrade.
+//! Projects of the previous release after an upgrade, and after a downgrade.
 
 use std::{
     fs,
     io::{BufRead as _, BufReader},
-    path::PathBuf,
+    path::{Path, PathBuf},
     process::Stdio,
 };
 
@@ -14,7 +14,7 @@ use cluster_tests::{
 };
 use tempfile::TempDir;
 
-use super::release;
+use super::{previous_release, restart};
 
 const COMPOSE: &str = "
 name: shop
@@ -47,10 +47,10 @@ struct Shop {
 }
 
 impl Shop {
-    /// Deploys the project with release 0.5.0.
+    /// Deploys the project with the previous release.
     fn new() -> Self {
         let programs = tempfile::tempdir().unwrap();
-        let released = release("0.5.0", programs.path());
+        let released = previous_release(programs.path());
         let cluster = Cluster::with_hosts(2, |_, mut host| {
             host.set_binary(&released);
             Ok(host)
@@ -113,11 +113,12 @@ impl Shop {
 
     fn upgrade(&mut self) {
         self.cluster.is_upgraded();
-        for node in 0..self.cluster.len() {
-            let host = self.cluster.host_mut(node);
-            host.stop_daemon();
-            host.set_binary(&binary());
-            host.start();
+        self.install(&binary());
+    }
+
+    fn install(&mut self, program: &Path) {
+        for host in self.cluster.hosts_mut() {
+            restart(host, program);
         }
 
         let nodes = || {
@@ -127,10 +128,9 @@ impl Shop {
             )
             .stdout
         };
-        let upgraded = concat!("Ready/", env!("CARGO_PKG_VERSION"));
-        wait_for("the upgrade", nodes, |nodes| {
-            nodes.matches(upgraded).count() == 2
-        });
+        let version = shoal(self.host(), "version --format {{.Client.Version}}");
+        let ready = format!("Ready/{}", version.trim());
+        wait_for(&ready, nodes, |nodes| nodes.matches(&ready).count() == 2);
     }
 
     /// Kills a rename to `store` when it has copied one volume, and begins the other.
@@ -192,19 +192,19 @@ fn continue_rename(flags: &str, live: &str, other: &str) {
 
 #[test]
 #[ignore = "needs SHOAL_RELEASES"]
-fn a_rename_that_release_0_5_0_left_unfinished_can_be_finished() {
+fn a_rename_that_the_previous_release_left_unfinished_can_be_finished() {
     continue_rename("", "store", "shop");
 }
 
 #[test]
 #[ignore = "needs SHOAL_RELEASES"]
-fn a_rename_that_release_0_5_0_left_unfinished_can_be_undone() {
+fn a_rename_that_the_previous_release_left_unfinished_can_be_undone() {
     continue_rename("--undo", "shop", "store");
 }
 
 #[test]
 #[ignore = "needs SHOAL_RELEASES"]
-fn an_unchanged_project_of_release_0_5_0_restarts_nothing() {
+fn an_unchanged_project_restarts_nothing_after_an_upgrade_or_a_downgrade() {
     let mut shop = Shop::new();
     shop.project("restart web");
     let tasks =
@@ -215,5 +215,15 @@ fn an_unchanged_project_of_release_0_5_0_restarts_nothing() {
     contains_all(&shop.deploy("shop"), &["No changes"]);
 
     shop.assert_runs_as("shop");
+    assert_eq!(tasks(&shop), before);
+
+    // The previous release must also read what this build has written.
+    shop.project("env set OTHER=new");
+    shoal(shop.host(), "service create --name more shoal/hello");
+    shop.install(&shop.released.clone());
+    contains_all(&shop.deploy("shop"), &["No changes"]);
+
+    shop.assert_runs_as("shop");
+    shop.cluster.wait_running(0, "more", 1);
     assert_eq!(tasks(&shop), before);
 }

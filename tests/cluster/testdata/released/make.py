@@ -10,6 +10,7 @@ Each fixture is what `kill -9` leaves of a cluster of one node.
     projects  a data root, and the projects' files in /srv; only for releases 0.3.0, 0.5.0 and 0.6.0
 """
 
+import base64
 import json
 import os
 import pathlib
@@ -32,6 +33,7 @@ ROOTS = ["--data-root", WORK / "data", "--exec-root", WORK / "run"]
 CLIENT = [PROGRAM, "--host", f"unix://{WORK}/shoal.sock"]
 TAR = ["tar", "--one-file-system", "--xattrs", "--numeric-owner", "--sparse", "-I", "zstd -19"]
 QUICK = "restart: always, stop_signal: SIGKILL, deploy: {update_config: {monitor: 200ms}}"
+API_ADDRESS = "127.0.0.1:2376"
 children = []
 
 
@@ -137,11 +139,17 @@ volumes: {data: {name: '${COMPOSE_PROJECT_NAME}_data'}}
         "Labels": {**stack, "shoal.container.privileged": "true"},
         "TaskTemplate": {"ContainerSpec": {"Image": "shoal/hello"}},
     }
-    curl = ["curl", "-fsS", "--unix-socket", WORK / "shoal.sock", "--json", json.dumps(spec)]
-    run(*curl, "http://shoal/v1.51/services/create")
-    (WORK / "record").write_text(json.dumps([spec]))
-    labels = "--label com.docker.stack.namespace=ci --label shoal-stack.deployment=1"
-    shoal(f"config create {labels} ci_deployment-1 {WORK}/record")
+    record = {
+        "Name": "ci_deployment-1",
+        "Labels": {**stack, "shoal-stack.deployment": "1"},
+        "Data": base64.b64encode(json.dumps([spec]).encode()).decode(),
+    }
+    holder = json.dumps({"Name": "ci", "Role": "deploy", "Stack": "ci"})
+    local = ["--unix-socket", WORK / "shoal.sock", "http://shoal/swarm/tokens/create"]
+    token = json.loads(run("curl", "-fsS", "--json", holder, *local))["Token"]
+    curl = ["curl", "-fsSk", "-H", f"Authorization: Bearer {token}", "--json"]
+    for kind, body in (("services", spec), ("configs", record)):
+        run(*curl, json.dumps(body), f"https://{API_ADDRESS}/{kind}/create")
 
 
 def deploy_site(name: str) -> None:
@@ -236,6 +244,8 @@ if FIXTURE == "data":
     (WORK / "data/instance").unlink()
 
 start = [PROGRAM, "daemon", "--local", *ROOTS, "-H", CLIENT[2], "--pidfile", WORK / "pid"]
+if (VERSION, FIXTURE) == ("0.3.0", "projects"):
+    start += ["--api-addr", API_ADDRESS]
 children.append(subprocess.Popen(start, stderr=open(WORK / "log", "w")))
 try:
     wait_for("node ls", "Ready")

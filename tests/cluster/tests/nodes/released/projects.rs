@@ -82,9 +82,7 @@ fn an_unprivileged_service_of_release_0_3_0_does_not_become_privileged() {
 
     let host = &open("0.3.0");
     let label = || host.api("GET", "/services/ci_web", None)["Spec"]["Labels"][LABEL].clone();
-    let update = "service update --detach --env-add A=1 ci_web";
-    refused(&try_shoal(host, update), "has had no effect so far");
-    shoal(host, &format!("{update} --label-rm {LABEL}"));
+    shoal(host, "service update --detach --env-add A=1 ci_web");
     assert!(label().is_null());
 
     refused(

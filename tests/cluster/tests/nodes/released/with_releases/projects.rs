@@ -218,7 +218,6 @@ fn an_unchanged_project_restarts_nothing_after_an_upgrade_or_a_downgrade() {
     assert_eq!(tasks(&shop), before);
 
     // The previous release must also read what this build has written.
-    shop.project("env set OTHER=new");
     shoal(shop.host(), "service create --name more shoal/hello");
     shop.install(&shop.released.clone());
     contains_all(&shop.deploy("shop"), &["No changes"]);

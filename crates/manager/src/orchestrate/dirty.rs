@@ -36,12 +36,11 @@ pub fn is_outdated(state: &State, service: &Service, task: &Task) -> bool {
 /// Returns whether `task` failed before the last update, and its slot has another task. An update
 /// that is tried again has the same spec, but must not be judged by that failure.
 pub fn is_earlier_failure(state: &State, service: &Service, task: &Task) -> bool {
-    let mut others = state
-        .tasks_of(service.id)
-        .filter(|other| other.id != task.id);
     task.spec_version != service.spec_version
         && matches!(task.status.state, TaskState::Failed | TaskState::Rejected)
-        && others.any(|other| other.slot == task.slot && other.desired.wants_run())
+        && state
+            .tasks_in_slot(service.id, &task.slot)
+            .any(|other| other.id != task.id && other.desired.wants_run())
 }
 
 fn equal_except_placement(old: &TaskSpec, new: &TaskSpec, ignore_auth: bool) -> bool {

@@ -40,16 +40,14 @@ pub fn shown_desired(state: &State, task: &Task) -> Desired {
     let is_kept = |task: &Task| {
         task.desired == Desired::Running && task.node.is_some_and(|node| is_down(state, node))
     };
-    let mut slot = state
-        .tasks_of(task.service)
-        .filter(|other| other.slot == task.slot);
+    let slot = || state.tasks_in_slot(task.service, &task.slot);
 
     if is_kept(task) {
         Desired::Shutdown
     } else if task.desired == Desired::Ready
         && task.node.is_none()
         && !task.is_single_writer()
-        && slot.any(|other| is_kept(other))
+        && slot().any(|other| is_kept(other))
     {
         Desired::Running
     } else {

@@ -230,8 +230,8 @@ pub(crate) fn settled_replicas<'a>(
 /// Returns the node on which the slot of the new `task` worked, if its move has just failed.
 pub(crate) fn origin_of_failed_move(state: &State, task: &Task) -> Option<NodeId> {
     let earlier = state
-        .tasks_of(task.service)
-        .filter(|other| other.slot == task.slot && other.id != task.id);
+        .tasks_in_slot(task.service, &task.slot)
+        .filter(|other| other.id != task.id);
     let failed = earlier
         .max_by_key(|other| other.meta.created_at)
         .filter(|last| is_failed_move(last))?;

@@ -46,11 +46,9 @@ fn check_drain(findings: &mut Findings<'_>, node: &Node) {
         return;
     };
 
-    let others = state.tasks_of(task.service);
+    let others = state.tasks_in_slot(task.service, &task.slot);
     let successors = others.filter(|other| {
-        other.slot == task.slot
-            && other.meta.created_at > task.meta.created_at
-            && !other.status.err.is_empty()
+        other.meta.created_at > task.meta.created_at && !other.status.err.is_empty()
     });
     let is_command = state.service(&task.service).is_some_and(|service| {
         crate::volumes::commands::deadline(state, service, task, findings.now).is_some()

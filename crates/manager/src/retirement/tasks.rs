@@ -28,11 +28,8 @@ impl<'a> Planner<'a> {
                 && state
                     .service(&task.service)
                     .is_some_and(|own| is_replicated(own))
-                && !state.tasks_of(task.service).any(|other| {
-                    other.slot == task.slot
-                        && other.desired.wants_run()
-                        && other.node.is_some()
-                        && other.node != task.node
+                && !state.tasks_in_slot(task.service, &task.slot).any(|other| {
+                    other.desired.wants_run() && other.node.is_some() && other.node != task.node
                 })
         });
         tasks
@@ -123,10 +120,8 @@ impl<'a> Planner<'a> {
                 && state
                     .service(&task.service)
                     .is_some_and(|own| is_replicated(own))
-                && state.tasks_of(task.service).any(|other| {
-                    other.slot == task.slot
-                        && other.desired.wants_run()
-                        && other.status.state < TaskState::Running
+                && state.tasks_in_slot(task.service, &task.slot).any(|other| {
+                    other.desired.wants_run() && other.status.state < TaskState::Running
                 });
             // A node with a stalled disk never confirms that a task has stopped.
             let is_abandoned = self.is_down() || (self.node.is_sick() && !task.desired.wants_run());

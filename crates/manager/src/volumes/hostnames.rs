@@ -110,9 +110,12 @@ fn has_data(state: &State, service: &Service) -> bool {
 /// Returns the newest task of `slot`, or of the first slot, that has run under a name which its
 /// spec did not set.
 fn last_task<'a>(state: &'a State, service: &Service, slot: Option<&TaskSlot>) -> Option<&'a Task> {
-    let tasks = state.tasks_of(service.id).filter(|task| {
+    let tasks: Vec<_> = match slot {
+        Some(slot) => state.tasks_in_slot(service.id, slot).collect(),
+        None => state.tasks_of(service.id).collect(),
+    };
+    let tasks = tasks.into_iter().filter(|task| {
         has_started(task)
-            && slot.is_none_or(|slot| task.slot == *slot)
             && task.desired != Desired::Remove
             && task.spec.container.hostname.is_empty()
             && !task.spec.host_network

@@ -142,11 +142,11 @@ fn is_inherited(state: &State, service: &Service, name: &str) -> bool {
 
 /// A slot that was scaled away has left its volumes behind. A stopped service keeps all of them.
 fn has_slot(state: &State, service: &Service, slot: Slot) -> bool {
-    let mut tasks = state.tasks_of(service.id);
+    let mut tasks = state.tasks_in_slot(service.id, &TaskSlot::Slot(slot));
     service
         .replicas()
         .is_none_or(|replicas| replicas == 0 || slot.0 <= replicas)
-        || tasks.any(|task| task.slot == TaskSlot::Slot(slot) && task.desired.wants_run())
+        || tasks.any(|task| task.desired.wants_run())
 }
 
 /// Returns the volumes whose current data the cluster would lose with `node`.

@@ -104,12 +104,11 @@ pub(crate) fn idle_slot(state: &State, service: &Service, name: &str) -> Option<
         .split_once('.')?;
     let (slot, prefix) = (Slot(number.parse().ok()?), name.strip_suffix(own)?);
 
-    let mut tasks = state.tasks_of(service.id);
+    let mut tasks = state.tasks_in_slot(service.id, &TaskSlot::Slot(slot));
     let mut reported = state
         .nodes()
         .flat_map(|node| node.description.extensions.volumes.keys());
-    let is_idle = !tasks
-        .any(|task| task.slot == TaskSlot::Slot(slot) && !task.status.state.is_terminal())
+    let is_idle = tasks.all(|task| task.status.state.is_terminal())
         && !reported.any(|other| other.starts_with(prefix) && other.as_str() > name);
     is_idle.then_some(slot)
 }

@@ -6,7 +6,7 @@ use shoal_types::{
     spec::{PortConfig, PublishMode, stack_of},
 };
 
-use super::{AddressOwner, State, images::has_tracked_image, migrate, mounts};
+use super::{AddressOwner, State, images::has_tracked_image, migrate, mounts, slots};
 use crate::{ObjectChange, Table};
 
 impl State {
@@ -107,6 +107,9 @@ impl State {
                 replace(&mut self.tasks, before, after, |t| (t.service, t.id));
                 reindex(&mut self.task_services, before, after, |t| {
                     [(t.id, t.service)]
+                });
+                reindex(&mut self.slot_tasks, before, after, |t| {
+                    [((slots::key(t.service, &t.slot), t.id), ())]
                 });
                 reindex(&mut self.volume_tasks, before, after, |t| {
                     mounts::task_keys(t).map(|key| ((key, t.id), t.service))

@@ -13,6 +13,7 @@ mod preconditions;
 mod projects;
 mod recovery;
 mod routes;
+mod slots;
 pub(crate) mod snapshot;
 #[cfg(test)]
 mod tests;
@@ -49,6 +50,7 @@ pub struct State {
     named_ids: Table<(Kind, String), ObjectId>,
     task_services: Table<TaskId, ServiceId>,
     node_tasks: Table<(NodeId, TaskId), ServiceId>,
+    slot_tasks: Table<(slots::Key, TaskId), ()>,
     addresses: Table<(NetworkId, Ipv4Addr), AddressOwner>,
     ports: Table<(Protocol, u16), ServiceId>,
     host_ports: Table<(Protocol, u16, ServiceId), ()>,

@@ -335,6 +335,12 @@ fn wish() -> impl Strategy<Value = Wish> {
 
 /// No address or port has two owners, and nothing but the tables decides who owns it.
 fn check(state: &State) {
+    for task in state.tasks() {
+        let scanned = state.tasks_of(task.service);
+        let scanned = scanned.filter(|other| other.slot == task.slot);
+        assert!(scanned.eq(state.tasks_in_slot(task.service, &task.slot)));
+    }
+
     let mut addresses = BTreeMap::new();
     let mut ports = BTreeMap::new();
     for service in state.services() {

@@ -219,9 +219,7 @@ pub(crate) fn obstacle(
 
 /// Returns whether no later task of the slot has had a node.
 fn is_last(state: &State, task: &Task) -> bool {
-    let mut slot = state
-        .tasks_of(task.service)
-        .filter(|other| other.slot == task.slot);
+    let mut slot = state.tasks_in_slot(task.service, &task.slot);
     !slot.any(|other| other.node.is_some() && other.meta.created_at > task.meta.created_at)
 }
 

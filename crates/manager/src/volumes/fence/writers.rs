@@ -188,10 +188,9 @@ pub(crate) fn unconfirmed_writer(state: &State, task: &Task) -> Option<String> {
         ));
     }
 
-    let own = state.tasks_of(service.id);
+    let own = state.tasks_in_slot(service.id, &task.slot);
     let own = own.filter(|other| {
-        other.slot == task.slot
-            && (!other.desired.wants_run() || other.node.is_some_and(|node| is_lost(state, node)))
+        !other.desired.wants_run() || other.node.is_some_and(|node| is_lost(state, node))
     });
     let former = state.tasks().filter(|other| {
         other.service_name == task.service_name && state.service(&other.service).is_none()

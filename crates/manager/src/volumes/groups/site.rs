@@ -144,8 +144,8 @@ impl Decision {
         }
 
         let earlier = state
-            .tasks_of(service.id)
-            .filter(|t| t.slot == task.slot && has_started(t));
+            .tasks_in_slot(service.id, &task.slot)
+            .filter(|t| has_started(t));
         let last = earlier
             .max_by_key(|task| task.meta.created_at)
             .and_then(|task| task.node);

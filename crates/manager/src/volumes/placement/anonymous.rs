@@ -103,8 +103,8 @@ pub(crate) fn last_owner<'a>(
     state.nodes().find(|node| has_task_volumes(node, service))?;
 
     let owners = state
-        .tasks_of(service.id)
-        .filter(|task| task.slot == *slot && !task.extensions.keeps_anonymous && has_started(task));
+        .tasks_in_slot(service.id, slot)
+        .filter(|task| !task.extensions.keeps_anonymous && has_started(task));
     let last = owners.max_by_key(|task| task.meta.created_at)?;
     has_task_volumes(state.node(&last.node?)?, service).then_some(last)
 }

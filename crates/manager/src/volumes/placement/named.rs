@@ -229,11 +229,11 @@ impl Placement {
 
 /// Returns the last task of the slot of `task` that used the volume.
 fn last_user<'a>(state: &'a State, task: &Task, name: &str) -> Option<&'a Task> {
-    let earlier = state.tasks_of(task.service).filter(|other| {
-        other.slot == task.slot
-            && split::has_started(other)
-            && mounts::names(other).any(|mounted| mounted == name)
-    });
+    let earlier = state
+        .tasks_in_slot(task.service, &task.slot)
+        .filter(|other| {
+            split::has_started(other) && mounts::names(other).any(|mounted| mounted == name)
+        });
     let last = earlier.max_by_key(|other| other.meta.created_at)?;
     Some(&**last)
 }

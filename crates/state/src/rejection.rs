@@ -105,6 +105,30 @@ pub enum Rejection {
         "service {service} and the cluster's web page cannot both use {what}: change the service, or see shoal team --help"
     )]
     PageConflict { service: String, what: String },
+    /// `memory` is in MiB.
+    #[error(
+        "the cluster would have {tasks} tasks, but its limit is {limit}, because manager {manager} \
+         has {memory} MiB of memory: lower the replicas of service {largest}, or add memory"
+    )]
+    TooManyTasks {
+        tasks: u64,
+        limit: u64,
+        largest: String,
+        manager: String,
+        memory: u64,
+    },
+    /// The sizes are in MiB.
+    #[error(
+        "the cluster would store {size} MiB of configs, secrets and specs, but its limit is \
+         {limit} MiB, because manager {manager} has {memory} MiB of memory: remove unused ones, \
+         lower the replicas of services with large specs, or add memory"
+    )]
+    TooManyBytes {
+        size: u64,
+        limit: u64,
+        manager: String,
+        memory: u64,
+    },
 }
 
 impl Rejection {

@@ -160,6 +160,8 @@ impl DryRun {
             at: self.state.clock(),
             changes: vec![change],
         };
+        super::limits::admit(&self.state, &command)?;
+
         let version = Version(self.state.version().0 + 1);
         self.state.apply(version, &command)?;
         Ok(())

@@ -105,6 +105,8 @@ impl From<Rejection> for ControlError {
             | Rejection::VolumeChanged { .. }
             | Rejection::VniTaken { .. }
             | Rejection::IngressExists { .. } => Self::Precondition { message },
+            Rejection::TooManyTasks { .. } => Self::invalid("Mode.Replicated.Replicas", message),
+            Rejection::TooManyBytes { .. } => Self::invalid("", message),
             Rejection::PortTaken { .. } => Self::invalid("EndpointSpec.Ports", message),
             Rejection::HostTaken {
                 claimant, owner, ..

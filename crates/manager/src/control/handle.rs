@@ -119,10 +119,13 @@ impl Control {
             changes.insert(0, Change::UseLease { id, creates });
         }
 
+        let command = propose::command(changes);
+        super::limits::admit(&self.store.state(), &command)?;
+
         // Fail at once if the quorum is known to be lost.
         tokio::select! {
             biased;
-            result = self.store.propose(propose::command(changes)) => result,
+            result = self.store.propose(command) => result,
             _lost = self.quorum_lost() => Err(ProposeError::Timeout),
         }
     }

@@ -16,6 +16,7 @@ mod failover;
 mod handle;
 mod hold;
 mod lease;
+mod limits;
 mod logs;
 mod named;
 pub(crate) mod network;

@@ -15,6 +15,9 @@ pub(super) fn decide(view: &ServiceView<'_>, kept: &[SlotTasks<'_>], plan: &mut 
         .state
         .cluster()
         .map_or(5, |cluster| cluster.task_history_limit);
+    // The cluster's limit counts replicas, so their history must not multiply it.
+    let is_crowded = view.state.task_count() as u64 > view.state.limits().tasks;
+    let limit = if is_crowded { 1 } else { limit };
     let Ok(limit) = usize::try_from(limit) else {
         return;
     };

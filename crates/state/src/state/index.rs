@@ -17,6 +17,9 @@ impl State {
             ObjectChange::Cluster { after, .. } => self.cluster.clone_from(after),
             ObjectChange::Node { before, after } => {
                 replace(&mut self.nodes, before, after, |n| n.id);
+                reindex(&mut self.managers, before, after, |n| {
+                    n.is_manager().then_some((n.id, ()))
+                });
                 reindex(&mut self.addresses, before, after, |n| {
                     let owner = AddressOwner::Node(n.id);
                     let given = n.containers.iter().flat_map(|attachment| &attachment.given);

@@ -6,6 +6,7 @@ mod feature_level;
 mod forks;
 mod images;
 mod index;
+mod limits;
 pub mod migrate;
 mod mounts;
 mod points;
@@ -45,6 +46,7 @@ pub struct State {
     named: Table<(Kind, ObjectId), AnyNamed>,
 
     // Indexes of the tables above. Names are in lower case.
+    managers: Table<NodeId, ()>,
     service_names: Table<String, ServiceId>,
     network_names: Table<String, NetworkId>,
     named_ids: Table<(Kind, String), ObjectId>,

@@ -49,20 +49,24 @@ pub(crate) fn free_subnet(
 
 fn first_free(cluster: &Cluster, mut used: Vec<Ipv4Net>) -> Result<Ipv4Net, AllocateError> {
     let prefix = cluster.subnet_prefix;
-    used.sort();
+    used.sort_unstable_by_key(|net| (net.addr(), net.prefix()));
     for pool in &cluster.address_pools {
         if prefix < pool.prefix() {
             continue;
         }
         let size = 1u64 << (32 - u32::from(prefix));
         let count = pool.len() / size;
-        let mut index = 0;
+        // Candidates ascend, so the networks that end before one are not compared again.
+        let (mut index, mut rest) = (0, used.as_slice());
         while index < count {
             let candidate = pool
                 .nth(index * size)
                 .and_then(|addr| Ipv4Net::containing(addr, prefix));
             let Some(candidate) = candidate else { break };
-            match used.iter().find(|net| net.overlaps(candidate)) {
+            let is_before =
+                |net: &Ipv4Net| net.addr() < candidate.addr() && !net.overlaps(candidate);
+            rest = &rest[rest.iter().take_while(|net| is_before(net)).count()..];
+            match rest.first().filter(|net| net.overlaps(candidate)) {
                 None => return Ok(candidate),
                 // The candidate overlaps an existing network, so skip all candidates within that network at once.
                 Some(net) => index += (net.len() / size).max(1),

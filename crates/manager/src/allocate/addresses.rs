@@ -7,9 +7,10 @@ use std::{
 
 use shoal_raft_store::State;
 use shoal_types::{
-    NetworkId, Timestamp,
+    Desired, NetworkId, Timestamp,
     object::{
-        AttachmentRequest, Endpoint, Network, NetworkAttachment, Node, Service, Task, VirtualIp,
+        AttachmentRequest, Endpoint, Network, NetworkAttachment, Node, Service, Task, TaskSlot,
+        VirtualIp,
     },
     spec::{EndpointMode, PortConfig, TaskSpec},
 };
@@ -23,6 +24,11 @@ use crate::IdMap;
 /// The default network, for tasks that have no other network and no ingress ports.
 pub(crate) const BRIDGE: &str = "bridge";
 
+/// The replicas of a service that may take the last addresses of a shared network.
+const FIRST_REPLICAS: u64 = 32;
+/// The number of those addresses. A small network keeps an eighth of its addresses instead.
+const LAST_ADDRESSES: u64 = 256;
+
 /// Allocates IP addresses. The allocator only remembers where to continue searching, because the cluster state records which
 /// addresses are in use.
 #[derive(Debug, Default)]
@@ -33,6 +39,8 @@ pub(crate) struct Allocator {
     reserved: HashSet<(NetworkId, Ipv4Addr), foldhash::fast::RandomState>,
     /// Networks found to be full in this pass, so that the search is not repeated for every waiting service.
     used_up: BTreeSet<NetworkId>,
+    /// The addresses that surplus replicas may still take in this pass. See [`Self::check_spare`].
+    spare: IdMap<NetworkId, u64>,
 }
 
 impl Allocator {
@@ -51,6 +59,7 @@ impl Allocator {
     pub(crate) fn start_pass(&mut self) {
         self.reserved.clear();
         self.used_up.clear();
+        self.spare.clear();
     }
 
     /// Records the addresses of a task created at time `at`.
@@ -152,6 +161,51 @@ impl Allocator {
             });
         }
         Ok(attachments)
+    }
+
+    /// Fails if a surplus replica with these `attachments` would take the last addresses of a shared
+    /// network. A mistyped count would otherwise keep the network's other services from restarting.
+    pub(crate) fn check_spare(
+        &mut self,
+        state: &State,
+        task: &Task,
+        attachments: &[NetworkAttachment],
+    ) -> Result<(), AllocateError> {
+        let is_successor = task.not_before != Timestamp::EPOCH || task.desired == Desired::Ready;
+        if is_successor || !matches!(task.slot, TaskSlot::Slot(slot) if slot.0 > FIRST_REPLICAS) {
+            return Ok(());
+        }
+
+        for attachment in attachments {
+            let network = existing_network(state, attachment.network)?;
+            let range = network.spec.ipam.range.unwrap_or(network.subnet);
+            let spare = self.spare.entry(network.id).or_insert_with(|| {
+                let is_shared = network.predefined
+                    || network.spec.ingress
+                    || state.services_in(network.id).nth(1).is_some();
+                if !is_shared {
+                    return u64::MAX;
+                }
+                let reserved = self.reserved.iter().filter(|(id, addr)| {
+                    *id == network.id
+                        && *addr != attachment.addr
+                        && state.address_owner(*id, *addr).is_none()
+                });
+                let used = state.addresses_in(network.id).count() + reserved.count();
+                let kept = LAST_ADDRESSES.min(range.len() / 8);
+                range.len().saturating_sub(used as u64 + kept)
+            });
+
+            if *spare == 0 {
+                for own in attachments {
+                    self.reserved.remove(&(own.network, own.addr));
+                }
+                let network = network.spec.name.clone();
+                return Err(AllocateError::NoSpareAddress { network, range });
+            }
+            *spare -= 1;
+        }
+        Ok(())
     }
 
     /// Returns an address for a standalone container on `node`. It prefers the requested address, then the container's previous

@@ -2,7 +2,10 @@
 
 use std::net::Ipv4Addr;
 
-use shoal_types::spec::{Ipv4Net, Protocol};
+use shoal_types::{
+    TaskStatus,
+    spec::{Ipv4Net, Protocol},
+};
 
 /// The range for published ports that the spec leaves unspecified (SwarmKit `portallocator.go`).
 pub(super) const DYNAMIC_PORTS: std::ops::RangeInclusive<u16> = 30_000..=32_767;
@@ -28,6 +31,12 @@ pub(crate) enum AllocateError {
          to a network with a larger --subnet"
     )]
     NoAddress { network: String, range: Ipv4Net },
+    #[error(
+        "{} in network {network}, which keeps the last addresses of {range} for its other services: \
+         use a network with a larger --subnet",
+        TaskStatus::NO_ROOM
+    )]
+    NoSpareAddress { network: String, range: Ipv4Net },
     #[error(
         "no free {protocol} port between {} and {}: choose a published port for port {target}",
         DYNAMIC_PORTS.start(),

@@ -24,6 +24,7 @@ mod protection;
 mod reboots;
 mod responses;
 mod restore;
+mod room;
 mod routes;
 mod run;
 mod services;

@@ -54,13 +54,14 @@ pub(super) fn check(findings: &mut Findings<'_>, failures: &mut Failures, servic
         check_runs(findings, service, schedule);
         return;
     }
+    let lacks_room = !service.spec.mode.is_job() && super::room::check(findings, service);
     let is_looping = check_failures(findings, failures, service);
     if service.spec.mode.is_job() {
         check_job(findings, service);
     } else {
         check_update(findings, service);
         check_one_shot(findings, service);
-        if !is_looping && !service.extensions.asleep {
+        if !is_looping && !lacks_room && !service.extensions.asleep {
             check_replicas(findings, service);
             check_architectures(findings, service);
         }

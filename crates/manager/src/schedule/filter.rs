@@ -1,7 +1,7 @@
 //! Filters the nodes that may run a task, and explains why no node is suitable, with Swarm's messages.
 
 use shoal_types::{
-    NetworkId, ServiceId, Version,
+    NetworkId, ServiceId, TaskStatus, Version,
     object::{Node, NodeResources, Task},
     spec::{GenericResource, Platform, Protocol, Resources, names_driver},
 };
@@ -46,9 +46,10 @@ pub(crate) enum Filter {
     HostPorts,
     MaxReplicas,
     Encryption,
+    Room,
 }
 
-const FILTERS: [Filter; 9] = [
+const FILTERS: [Filter; 10] = [
     Filter::Ready,
     Filter::Resources,
     Filter::Plugin,
@@ -58,6 +59,7 @@ const FILTERS: [Filter; 9] = [
     Filter::HostPorts,
     Filter::MaxReplicas,
     Filter::Encryption,
+    Filter::Room,
 ];
 
 impl Request {
@@ -138,6 +140,7 @@ impl Request {
                     || index.replicas_on(self.service, node.id) < self.max_replicas
             }
             Filter::Encryption => !self.networks.iter().any(|id| index.is_cut_off(*id, info)),
+            Filter::Room => index.has_room(self.service, info),
         }
     }
 }
@@ -273,6 +276,7 @@ impl Filter {
             Self::Encryption => {
                 format!("encrypted networks need WireGuard, which is missing on {nodes}")
             }
+            Self::Room => format!("{} on {nodes}", TaskStatus::NO_ROOM),
         }
     }
 }

@@ -22,6 +22,8 @@ use crate::{IdMap, usage::ClusterUsage};
 const FAILURE_WINDOW: Duration = Duration::from_mins(5);
 /// A node with this many failures within the window ranks behind all nodes with fewer.
 const FAILURE_LIMIT: u64 = 5;
+/// The most failures of one spec that are remembered. Each new one is compared with all of them.
+const MAX_FAILURES: usize = 1000;
 
 #[derive(Debug, Default)]
 pub(crate) struct NodeIndex {
@@ -228,6 +230,26 @@ impl NodeIndex {
         self.count_of(service, node) + outgoing.filter(|id| self.has_task(**id)).count() as u64
     }
 
+    /// Returns whether the node's capacity allows another task of `service`.
+    pub(crate) fn has_room(&self, service: ServiceId, info: &NodeInfo) -> bool {
+        let (node, capacity) = (info.node.id, info.node.description.extensions.capacity);
+        let own = self.count_of(service, node);
+        if info.total <= capacity.tasks || capacity.room(own, own) == 0 || capacity.tasks == 0 {
+            return capacity.room(own, info.total) > 0;
+        }
+
+        // The node has shrunk, or got its tasks from an earlier release. It does not start the
+        // excess of a huge service, which therefore must not keep other services from restarting.
+        let counts = self
+            .by_service
+            .values()
+            .filter_map(|nodes| nodes.get(&node));
+        let mut counts: Vec<u64> = counts.copied().collect();
+        counts.sort_unstable();
+        let started = |all, count: u64| all + count.min(capacity.room(0, all));
+        capacity.room(own, counts.into_iter().fold(0, started)) > 0
+    }
+
     /// Releases the resources that `task` holds on its node.
     pub(crate) fn remove_task(&mut self, task: TaskId) {
         if let Some(claim) = self.claims.remove(&task) {
@@ -329,6 +351,9 @@ impl NodeIndex {
         if !failures.iter().any(|failure| failure.task == task.id) {
             let newest = task.status.at;
             failures.retain(|failure| newest.since(failure.at) < FAILURE_WINDOW);
+            if failures.len() == MAX_FAILURES {
+                failures.remove(0);
+            }
             failures.push(Failure {
                 task: task.id,
 

@@ -6,6 +6,8 @@
 
 mod anonymous;
 mod assign;
+#[cfg(test)]
+mod bound_tests;
 mod groups;
 mod nodes;
 mod operations;
@@ -23,7 +25,7 @@ mod volume_tests;
 mod volumes;
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::{BTreeMap, BTreeSet, VecDeque},
     sync::Arc,
     time::Duration,
 };
@@ -42,7 +44,7 @@ use crate::{
     IdMap,
     allocate::Allocator,
     draft::Draft,
-    orchestrate::{self, Action, ServiceView, stop_order},
+    orchestrate::{self, Action, ServicePlan, ServiceView, stop_order},
     root_rotation,
     schedule::{NodeIndex, Placer},
     usage::ClusterUsage,
@@ -56,6 +58,9 @@ const CHANGES_PER_COMMAND: usize = 1000;
 const CHANGES_PER_PASS: usize = 8 * CHANGES_PER_COMMAND;
 /// Raises that limit for each service in a group.
 const CHANGES_PER_GROUP: usize = 8;
+/// A service gets no new slots while this many of its tasks wait for a node. The tasks in the state
+/// are therefore bounded by the nodes' capacity, whatever the number of replicas.
+const MAX_WAITING: usize = 1000;
 
 /// The placers of one pass, by service and spec.
 type Placers = IdMap<(ServiceId, Version), Placer>;
@@ -77,6 +82,10 @@ pub struct Planner {
     nodes: BTreeSet<NodeId>,
     /// Tasks that should run and have no node.
     waiting: BTreeSet<TaskId>,
+    /// The waiting tasks that the current retry has not reached yet.
+    retrying: BTreeSet<TaskId>,
+    /// Another retry is due after the current one.
+    retries_again: bool,
     /// Services whose addresses or ports could not be allocated.
     unallocated: BTreeSet<ServiceId>,
     /// A resource was released or a node changed, so waiting tasks and services should be retried.
@@ -94,8 +103,8 @@ pub struct Planner {
     clock_stable_since: Option<Timestamp>,
     /// The run time of each task that this leader saw end.
     ran: BTreeMap<TaskId, Duration>,
-    /// Services that need more changes than fit in the current pass.
-    unfinished: BTreeSet<ServiceId>,
+    /// Services that need more changes than fitted in their last pass, in the order of their turns.
+    unfinished: VecDeque<ServiceId>,
     /// The services that wait for their dependants to stop, each with the start of its wait.
     postponed: BTreeMap<ServiceId, Timestamp>,
     /// The tasks of the last plan and their services, kept until the plan is committed or rejected.
@@ -343,20 +352,30 @@ impl Planner {
         let mut new_tasks = Vec::new();
         // A pass may plan all groups, so the number of passes must not grow with theirs.
         let limit = CHANGES_PER_PASS.max(CHANGES_PER_GROUP * self.groups.len());
+        // Huge services come last and take turns, so that they delay no other one.
+        let mut turns = std::mem::take(&mut self.unfinished);
+        for id in &turns {
+            self.services.remove(id);
+        }
         while draft.len() + new_tasks.len() < limit
-            && let Some(id) = self.services.pop_first()
+            && let Some(id) = self.services.pop_first().or_else(|| turns.pop_front())
         {
             self.processed.0.insert(id);
             self.plan_service(&mut draft, id, &mut new_tasks, rng);
         }
+        turns.append(&mut self.unfinished);
+        self.unfinished = turns;
+
         self.assign_tasks(&mut draft, new_tasks, rng);
         if std::mem::take(&mut self.sweep) {
             for removal in replaced::removals(&draft.state) {
                 self.push(&mut draft, removal);
             }
         }
-        self.services.append(&mut self.unfinished);
-        let more = !self.services.is_empty();
+        let more = !self.services.is_empty()
+            || !self.unfinished.is_empty()
+            || !self.retrying.is_empty()
+            || self.retries_again;
         if !more && draft.len() == 0 {
             self.rebalance(&mut draft, rng);
         }
@@ -426,16 +445,13 @@ impl Planner {
         new_tasks: &mut Vec<Box<Task>>,
         rng: &mut impl Rng,
     ) {
-        let tasks: Vec<Arc<Task>> = draft.state.tasks_of(id).cloned().collect();
         let since = self.postponed.remove(&id).unwrap_or(draft.now);
         let Some(service) = draft.state.service(&id).cloned() else {
             self.set_alarm(id, None);
-            let plan = orchestrate::decide_removed(&tasks);
-            for action in plan.actions {
-                self.apply_action(draft, None, action, new_tasks, rng);
-            }
-            return;
+            let plan = orchestrate::decide_removed(draft.state.tasks_of(id), CHANGES_PER_PASS);
+            return self.apply_plan(draft, (id, None), plan, new_tasks, rng);
         };
+        let tasks: Vec<Arc<Task>> = draft.state.tasks_of(id).cloned().collect();
         let service = self.allocate_endpoint(draft, service);
         for change in hostnames::record(&draft.state, &service) {
             self.push(draft, change);
@@ -448,11 +464,11 @@ impl Planner {
         let view = ServiceView {
             state: &draft.state,
             service: &service,
+            max_new_tasks: max_new_tasks(&tasks),
             tasks,
             now: draft.now,
             clock_stable_since: self.clock_stable_since.unwrap_or(draft.now),
             ran: &self.ran,
-            max_new_tasks: CHANGES_PER_PASS,
         };
         let plan = orchestrate::decide(&view);
         let end = stop_order::delay_of_plan(&view, &plan).map(|delay| since.after(delay));
@@ -462,14 +478,28 @@ impl Planner {
         }
 
         self.set_alarm(id, plan.wake_at);
-        if plan.unfinished {
-            self.unfinished.insert(id);
-        }
         let earlier = new_tasks.len();
-        for action in plan.actions {
-            self.apply_action(draft, Some(&service), action, new_tasks, rng);
-        }
+        self.apply_plan(draft, (id, Some(&service)), plan, new_tasks, rng);
         predecessors::mark_restarts(&draft.state, &service, &mut new_tasks[earlier..]);
+    }
+
+    /// Applies as much of a service's plan as fits in one pass. Later passes find the rest again.
+    #[expect(clippy::vec_box, reason = "commands hold boxed tasks")]
+    fn apply_plan(
+        &mut self,
+        draft: &mut Draft,
+        (id, service): (ServiceId, Option<&Service>),
+        mut plan: ServicePlan,
+        new_tasks: &mut Vec<Box<Task>>,
+        rng: &mut impl Rng,
+    ) {
+        plan.truncate(CHANGES_PER_PASS);
+        if plan.unfinished {
+            self.unfinished.push_back(id);
+        }
+        for action in plan.actions {
+            self.apply_action(draft, service, action, new_tasks, rng);
+        }
     }
 
     /// Allocates the service's missing addresses and ports.
@@ -631,14 +661,26 @@ fn new_task(draft: &Draft, service: &Service, slot: TaskSlot, rng: &mut impl Rng
 
 /// Splits the draft into commands.
 fn into_commands(draft: Draft, now: Timestamp) -> Vec<Command> {
-    let mut changes = draft.into_changes();
-    let mut commands = Vec::new();
-    while !changes.is_empty() {
-        let rest = changes.split_off(changes.len().min(CHANGES_PER_COMMAND));
-        commands.push(Command { at: now, changes });
-        changes = rest;
+    let mut rest = draft.into_changes().into_iter();
+    let next = || {
+        let changes: Vec<Change> = rest.by_ref().take(CHANGES_PER_COMMAND).collect();
+        (!changes.is_empty()).then_some(Command { at: now, changes })
+    };
+    std::iter::from_fn(next).collect()
+}
+
+/// Returns how many slots a service with `tasks` may fill in one pass. The number grows with the
+/// tasks that have found a node, so that a large service needs few passes.
+fn max_new_tasks(tasks: &[Arc<Task>]) -> usize {
+    let (mut placed, mut waiting) = (0, 0);
+    for task in tasks {
+        placed += usize::from(task.node.is_some() && task.desired.wants_run());
+        waiting += usize::from(is_waiting(task));
     }
-    commands
+    if waiting >= MAX_WAITING {
+        return 0;
+    }
+    placed.clamp(MAX_WAITING, CHANGES_PER_PASS) - waiting
 }
 
 /// Returns whether the task is waiting for a node.

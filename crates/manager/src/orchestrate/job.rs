@@ -79,7 +79,7 @@ pub(super) fn advance(
             nodes.iter().map(|node| TaskSlot::Node(node.id)).collect()
         }
     };
-    plan.unfinished = missing.len() == view.max_new_tasks;
+    plan.unfinished = view.fills_plan(&missing);
     let is_over = active == 0 && missing.is_empty() && !awaits_node;
     for slot in missing {
         plan.create(slot, Desired::Complete);

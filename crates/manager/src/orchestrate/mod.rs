@@ -62,7 +62,7 @@ fn decide_tasks(view: &ServiceView<'_>) -> ServicePlan {
         return decide_stopped(view);
     }
     if view.service.is_held() {
-        return decide_removed(&view.tasks);
+        return decide_removed(&view.tasks, usize::MAX);
     }
     // The tasks of the earlier mode end first, because their successors have other slots, and so
     // would not wait for them.
@@ -80,7 +80,7 @@ fn decide_tasks(view: &ServiceView<'_>) -> ServicePlan {
                 && (task.status.state.is_terminal() || !view.has_stopped(task))
         });
         if !earlier.is_empty() {
-            return decide_removed(&earlier);
+            return decide_removed(&earlier, usize::MAX);
         }
     }
     if let Some(schedule) = &spec.extensions.schedule {
@@ -134,7 +134,7 @@ fn decide_tasks(view: &ServiceView<'_>) -> ServicePlan {
         let found = slots.binary_search_by(|slot| slot.at.cmp(at));
         found.ok().map(|index| &slots[index])
     };
-    plan.unfinished = selection.missing.len() == view.max_new_tasks;
+    plan.unfinished = view.fills_plan(&selection.missing);
     for slot in selection.missing {
         let stopping = known(&slot).is_some_and(|p| p.stopping(view).next().is_some());
         // Wait for a predecessor that is still stopping.
@@ -175,9 +175,17 @@ fn decide_stopped(view: &ServiceView<'_>) -> ServicePlan {
 }
 
 /// Plans the tasks of a removed service: they are stopped, and then their records are deleted.
-pub(crate) fn decide_removed(tasks: &[Arc<Task>]) -> ServicePlan {
+/// It reads no further tasks once it has `limit` actions.
+pub(crate) fn decide_removed<'a>(
+    tasks: impl IntoIterator<Item = &'a Arc<Task>>,
+    limit: usize,
+) -> ServicePlan {
     let mut plan = ServicePlan::default();
     for task in tasks {
+        if plan.actions.len() >= limit {
+            plan.unfinished = true;
+            break;
+        }
         plan.retire(task, Desired::Remove);
     }
     plan

@@ -38,13 +38,22 @@ pub(crate) enum Action {
 pub(crate) struct ServicePlan {
     pub(crate) actions: Vec<Action>,
     pub(crate) wake_at: Option<Timestamp>,
-    /// Whether the plan omits some slots because of its size limit. If so, plan again after applying it.
+    /// Whether the plan omits some actions because of its size limit. If so, plan again after applying it.
     pub(crate) unfinished: bool,
 }
 
 impl ServicePlan {
     pub(super) fn push(&mut self, action: Action) {
         self.actions.push(action);
+    }
+
+    /// Leaves the actions beyond `limit` to later plans.
+    pub(crate) fn truncate(&mut self, limit: usize) {
+        // A successor follows the end of its predecessor. In a later plan, it would lose its delay.
+        let keeps_successor = matches!(self.actions.get(limit), Some(Action::Create { .. }));
+        let limit = limit + usize::from(keeps_successor);
+        self.unfinished |= self.actions.len() > limit;
+        self.actions.truncate(limit);
     }
 
     /// Requests another pass no later than `at`.

@@ -503,7 +503,7 @@ fn a_removed_service_stops_its_tasks_and_forgets_the_ended_ones() {
         task: testing::task_id(id),
     };
     let wanted = [set(1, Desired::Remove), forget(2), forget(3)];
-    assert_eq!(decide_removed(&tasks).actions, wanted);
+    assert_eq!(decide_removed(&tasks, usize::MAX).actions, wanted);
 }
 
 #[test]

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use shoal_raft_store::State;
 use shoal_types::{
     Desired, TaskId, TaskState, Timestamp,
-    object::{Node, NodeState, Service, Task, UpdateState},
+    object::{Node, NodeState, Service, Task, TaskSlot, UpdateState},
     spec::UpdateOrder,
 };
 
@@ -27,6 +27,11 @@ pub(crate) struct ServiceView<'a> {
 }
 
 impl ServiceView<'_> {
+    /// Returns whether further slots may be missing, which the next plan can fill.
+    pub(super) fn fills_plan(&self, missing: &[TaskSlot]) -> bool {
+        !missing.is_empty() && missing.len() == self.max_new_tasks
+    }
+
     pub(super) fn node_of(&self, task: &Task) -> Option<&Arc<Node>> {
         self.state.node(task.node.as_ref()?)
     }

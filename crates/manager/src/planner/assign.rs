@@ -9,7 +9,7 @@ use shoal_types::{
     object::{Task, TaskSlot},
 };
 
-use super::{Placers, Planner, is_waiting, predecessors::Predecessors};
+use super::{CHANGES_PER_PASS, Placers, Planner, is_waiting, predecessors::Predecessors};
 use crate::{
     IdMap,
     draft::Draft,
@@ -30,11 +30,15 @@ impl Planner {
         rng: &mut impl Rng,
     ) {
         let mut placers = IdMap::default();
-        let mut waiting: Vec<TaskId> = Vec::new();
         let retries = std::mem::take(&mut self.retry);
-        if retries {
-            waiting.extend(&self.waiting);
+        // A retry ends before the next one starts, so that it reaches the newest tasks too.
+        self.retries_again |= retries;
+        if self.retrying.is_empty() && std::mem::take(&mut self.retries_again) {
+            self.retrying.clone_from(&self.waiting);
         }
+        let next = std::iter::from_fn(|| self.retrying.pop_first());
+        let waiting: Vec<TaskId> = next.take(CHANGES_PER_PASS).collect();
+
         let unplaced = waiting.iter().filter_map(|id| draft.state.task(id));
         let unplaced = unplaced
             .map(Arc::as_ref)
@@ -145,7 +149,13 @@ impl Planner {
             return;
         }
         let ports = &task.endpoint.ports;
-        match self.allocator.attachments(&draft.state, &task.spec, ports) {
+        let allocated = self.allocator.attachments(&draft.state, &task.spec, ports);
+        let allocated = allocated.and_then(|attachments| {
+            self.allocator
+                .check_spare(&draft.state, task, &attachments)?;
+            Ok(attachments)
+        });
+        match allocated {
             Ok(attachments) => {
                 task.attachments = attachments;
                 task.status.state = TaskState::Pending;

@@ -30,6 +30,7 @@ use crate::{
     cluster::{self, ImageRead, MemberAddress, NoQuorum, Port, TlsPeers},
     control::{Claims, Control},
     dispatch::{self, Caller, SessionEnd, reports},
+    executor,
     hub::Hub,
     init::{self, InitError, InitOptions},
     liveness::LivenessConfig,
@@ -93,17 +94,19 @@ impl Manager {
                 tuning: config.tuning.raft,
                 key: config.key,
             };
-            let store = match &config.cluster {
-                Some(tls) => {
-                    let peers = Arc::new(TlsPeers::new(tls.clone()));
-                    if config.alone {
-                        Store::open_alone(store_config, peers).await?
-                    } else {
-                        Store::open_with_peers(store_config, peers).await?
-                    }
+            let peers = config
+                .cluster
+                .clone()
+                .map(|tls| Arc::new(TlsPeers::new(tls)));
+            let alone = config.alone;
+            let store = executor::with_raft(async move {
+                match peers {
+                    Some(peers) if alone => Store::open_alone(store_config, peers).await,
+                    Some(peers) => Store::open_with_peers(store_config, peers).await,
+                    None => Store::open(store_config).await,
                 }
-                None => Store::open(store_config).await?,
-            };
+            })
+            .await?;
             let hub = Arc::new(Hub::new(Clock::start(), config.tuning.liveness));
             hub.backups.node.get_or_init(|| config.node);
             if let Some(io) = config.follow {
@@ -119,7 +122,7 @@ impl Manager {
             });
             let stop = CancellationToken::new();
             let tasks = TaskTracker::new();
-            let controllers = crate::executor::controllers();
+            let controllers = executor::controllers();
             tasks.spawn_on(
                 reconcile::run(port.store.clone(), port.hub.clone(), stop.clone()),
                 &controllers,
@@ -178,7 +181,7 @@ impl Manager {
             let controller = recovery::outside_import(&port.store, || run(&manager));
             stop.run_until_cancelled(controller).await;
         };
-        self.0.tasks.spawn_on(task, &crate::executor::controllers());
+        self.0.tasks.spawn_on(task, &executor::controllers());
     }
 
     /// Creates a cluster with this manager as its only node. If there is a cluster already, returns its id.

@@ -10,7 +10,7 @@ use shoal_types::{TaskState, Timestamp};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use crate::{autoscale, hub::Hub, planner::Planner, propose};
+use crate::{autoscale, executor::Duty, hub::Hub, planner::Planner, propose};
 
 /// The interval between full passes, which repair the effects of missed events.
 pub const RESYNC: Duration = Duration::from_secs(30);
@@ -19,6 +19,10 @@ pub const RETRY: Duration = Duration::from_millis(200);
 /// The minimum interval between passes, so that concurrent requests share a command. A pass after a task has started or
 /// ended does not wait.
 pub const DEBOUNCE: Duration = Duration::from_millis(4);
+
+/// After a pass, the planner rests for this multiple of its CPU time, up to the limit. Each pass
+/// reads all tasks of a service, so a large one must not get a pass for each report.
+const REST: (u32, Duration) = (3, Duration::from_millis(500));
 
 /// Runs the planning loop whenever this manager is the leader, until `stop` is cancelled.
 pub(crate) async fn run(store: Store, hub: Arc<Hub>, stop: CancellationToken) {
@@ -81,8 +85,9 @@ async fn lead(store: &Store, hub: &Hub) {
     let mut resync_at = hub.clock.steady().after(RESYNC);
     let mut gathered = Instant::now();
     let mut resets = hub.time.resets.subscribe();
-    let mut hurry = true;
+    let (mut hurry, mut duty) = (true, Duty::new());
     loop {
+        duty.rest(REST.0, REST.1).await;
         if !drain(&mut feed, &mut planner, store, &mut hurry) {
             return;
         }
@@ -115,7 +120,7 @@ async fn lead(store: &Store, hub: &Hub) {
         if hub.time.take_jump() {
             planner.forget_time();
         }
-        let plan = planner.decide(&state, first, now, &mut rng());
+        let plan = duty.run(|| planner.decide(&state, first, now, &mut rng()));
         let idle = plan.commands.is_empty();
         for command in plan.commands {
             match propose::in_parts(store, command).await {

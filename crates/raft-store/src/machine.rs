@@ -25,6 +25,8 @@ use crate::{
 
 /// The maximum number of entries to apply before publishing the state and answering proposers.
 const BATCH: usize = 1024;
+/// Likewise for the changes in them. A batch does not yield, so it delays Raft's heartbeats.
+const BATCH_CHANGES: usize = 1000;
 /// The approximate size of a log entry without its command.
 const ENTRY_BYTES: u64 = 64;
 /// The delay between attempts to write a snapshot, for example while the disk is full.
@@ -153,12 +155,19 @@ impl RaftStateMachine<TypeConfig> for Machine {
         let mut entries = entries.fuse();
         let mut answers = Vec::new();
         while let Some(mut item) = entries.next().await {
-            let mut commits = Vec::new();
-            for _ in 0..BATCH {
+            let (mut commits, mut changes) = (Vec::new(), 0);
+            for count in 1.. {
                 let (entry, responder) = item?;
+                if let EntryPayload::Normal(proposal) = &entry.payload {
+                    changes += proposal.command().changes.len();
+                }
                 let outcome = self.entry(entry, &mut commits);
                 if let Some(responder) = responder {
                     answers.push((responder, outcome));
+                }
+
+                if count == BATCH || changes >= BATCH_CHANGES {
+                    break;
                 }
                 match entries.next().now_or_never() {
                     Some(Some(next)) => item = next,
@@ -174,6 +183,9 @@ impl RaftStateMachine<TypeConfig> for Machine {
                 .unwrap_or_else(|| self.is_due_early())
             {
                 self.snapshots.announce();
+            }
+            if changes >= BATCH_CHANGES {
+                tokio::task::yield_now().await;
             }
         }
         Ok(())

@@ -10,7 +10,10 @@ use super::{
     farewell, join, member, peers,
     port::{CallError, Port},
 };
-use crate::dispatch::{self, Caller, SessionEnd};
+use crate::{
+    dispatch::{self, Caller, SessionEnd},
+    executor,
+};
 
 /// The minimum interval between log messages about a refused node. A node that has not yet learned of its demotion calls
 /// several times a second.
@@ -61,7 +64,9 @@ impl Port {
                 Ok(())
             }
             (Purpose::Raft { to, lane }, Some(_)) => {
-                peers::answer(&self.store, to, lane, stream).await
+                let store = self.store.clone();
+                executor::with_raft(async move { peers::answer(&store, to, lane, stream).await })
+                    .await
             }
             (Purpose::Member, Some(caller)) => member::serve(self, &caller, remote, stream).await,
             (Purpose::Farewell, Some(caller)) => {

@@ -13,12 +13,14 @@ use super::{
     time::TimeFacts,
     tracker::Tracker,
 };
-use crate::hub::Hub;
+use crate::{executor::Duty, hub::Hub};
 
 /// The delay before a pass, which reads all tasks. Commits that arrive meanwhile share the pass.
 const COMMIT_DELAY: Duration = Duration::from_millis(250);
 /// The same delay for measurements, which change more slowly.
 const USAGE_DELAY: Duration = Duration::from_secs(2);
+/// The passes of a large cluster take at most a tenth of the time, unless a client waits for one.
+const REST: (u32, Duration) = (9, Duration::from_secs(10));
 const REFRESH_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Keeps `hub.problems` up to date until `stop` is cancelled.
@@ -64,13 +66,14 @@ async fn lead(store: &Store, hub: &Hub, outdated: &OutdatedPeers) {
     let mut tracker = Tracker::new(&state);
     // The loop must not keep an old state in memory.
     drop(state);
+    let mut duty = Duty::new();
     while drain(&mut feed, &mut tracker) {
         let pause = {
             usage.mark_unchanged();
             let state = store.state();
             let now = hub.time.now(hub.clock, store);
             tracker.time = time_facts(now, outdated, store.recent_elections());
-            let (problems, wake_at) = tracker.update(&state, &hub.recent_usage(), now);
+            let (problems, wake_at) = duty.run(|| tracker.update(&state, &hub.recent_usage(), now));
             publish(hub, problems);
             hub.problems_version.send_replace(state.version());
             wake_at.map(|at| at.since(now))
@@ -87,12 +90,18 @@ async fn lead(store: &Store, hub: &Hub, outdated: &OutdatedPeers) {
                 sleep(COMMIT_DELAY).await;
             }
         };
+        let routine = async {
+            tokio::select! {
+                () = committed => {}
+                () = measured => {}
+                () = sleep(pause.unwrap_or_default().max(COMMIT_DELAY)), if pause.is_some() => {}
+            }
+            duty.rest(REST.0, REST.1).await;
+        };
         // All arms are cancel-safe: the next pass reads the newest state and measurements.
         tokio::select! {
-            () = committed => {}
-            () = measured => {}
-            () = hub.problems_due.notified() => {}
-            () = sleep(pause.unwrap_or_default().max(COMMIT_DELAY)), if pause.is_some() => {}
+            () = routine => {}
+            () = hub.problems_due.notified() => duty.rest(1, REFRESH_TIMEOUT / 2).await,
         }
     }
 }

@@ -1,6 +1,6 @@
-//! Starts an async runtime that keeps working while one of its threads waits for a disk.
+//! Starts the async runtimes, which keep working while one of their threads waits for a disk.
 
-use std::{io, thread, time::Duration};
+use std::{io, num::NonZero, thread, time::Duration};
 
 use tokio::runtime::{Builder, Runtime};
 
@@ -9,27 +9,43 @@ const WAKE_INTERVAL: Duration = Duration::from_secs(2);
 /// Idle blocking threads take turns, so with Tokio's ten seconds a little steady work would keep all threads of a burst
 /// alive. Each holds about 300 KiB in its stack and the allocator's cache.
 const THREAD_KEEP_ALIVE: Duration = Duration::from_millis(200);
+/// A slow request takes one thread, so even a small machine needs several.
+const MIN_REQUEST_THREADS: usize = 4;
 
-pub(crate) fn start() -> io::Result<Runtime> {
-    let mut builder = Builder::new_multi_thread();
-    if !thread::available_parallelism().is_ok_and(|cpus| cpus.get() > 1) {
-        builder.worker_threads(2);
-    }
-    builder.thread_keep_alive(THREAD_KEEP_ALIVE);
-    let runtime = builder.enable_all().build()?;
+/// The daemon's runtimes. A manager adds its own for Raft and for the controllers.
+pub(crate) struct Runtimes {
+    /// Runs the agent, and all connections.
+    pub(crate) main: Runtime,
+    /// Runs the handlers of API requests, which could otherwise delay the agents' heartbeats.
+    pub(crate) requests: Runtime,
+}
+
+pub(crate) fn start() -> io::Result<Runtimes> {
+    let cpus = thread::available_parallelism().map_or(1, NonZero::get);
+    let build = |name: &str, least: usize| {
+        Builder::new_multi_thread()
+            .thread_name(name)
+            .worker_threads(cpus.max(least))
+            .thread_keep_alive(THREAD_KEEP_ALIVE)
+            .enable_all()
+            .build()
+    };
+    let (main, requests) = (build("main", 2)?, build("request", MIN_REQUEST_THREADS)?);
 
     // Only one idle thread polls sockets and timers. If it takes a task and blocks, the others
     // sleep on. An empty task wakes one of them, which then takes over.
-    let handle = runtime.handle().clone();
+    let handles = [main.handle().clone(), requests.handle().clone()];
     thread::Builder::new()
         .name("waker".to_owned())
         .spawn(move || {
             loop {
                 thread::sleep(WAKE_INTERVAL);
-                handle.spawn(async {});
+                for handle in &handles {
+                    handle.spawn(async {});
+                }
             }
         })?;
-    Ok(runtime)
+    Ok(Runtimes { main, requests })
 }
 
 #[cfg(test)]
@@ -50,7 +66,7 @@ mod tests {
             static HELD: Cell<Option<Arc<Barrier>>> = const { Cell::new(None) };
         }
 
-        let (runtime, barrier) = (start().unwrap(), Arc::new(Barrier::new(BURST + 1)));
+        let (runtime, barrier) = (start().unwrap().main, Arc::new(Barrier::new(BURST + 1)));
         for _ in 0..BURST {
             let barrier = barrier.clone();
             runtime.spawn_blocking(move || {
@@ -70,7 +86,7 @@ mod tests {
 
     #[test]
     fn timers_fire_while_a_task_blocks_its_thread() {
-        let (runtime, (sender, receiver)) = (start().unwrap(), mpsc::channel());
+        let (runtime, (sender, receiver)) = (start().unwrap().main, mpsc::channel());
         let (blocks, is_blocked) = mpsc::channel();
         let blocked = runtime.spawn(async move {
             sleep(Duration::from_millis(50)).await;

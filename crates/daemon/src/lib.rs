@@ -61,6 +61,7 @@ pub use shoal_node_agent::list_backups;
 use shoal_node_agent::{Agent, AgentConfig, Serve, describe};
 use shoal_types::object::{Grant, NodeDescription};
 use tokio::{
+    runtime::Handle,
     signal::unix::{SignalKind, signal},
     task::JoinSet,
     time::{self, Duration},
@@ -81,6 +82,7 @@ pub use self::{
 use self::{
     advertise::Addresses,
     directories::Directories,
+    executor::Runtimes,
     host_config::{network_config, runtime_config},
     listen::Bound,
     log_queue::LogQueue,
@@ -110,14 +112,16 @@ pub fn run(config: Config, reload: Reload) -> Result<()> {
         bail!("failed to install the TLS provider: another one is already installed");
     }
     let exit_on_panic = ExitOnPanic::install(log.clone());
-    let runtime = executor::start().context("failed to start the async runtime")?;
+    let Runtimes { main, requests } =
+        executor::start().context("failed to start the async runtime")?;
     // The future is boxed to avoid compiling it once for each kind of runtime.
-    let result = runtime.block_on(serve(config, reload, logging).boxed_local());
+    let result = main.block_on(serve(config, reload, logging, requests.handle()).boxed_local());
     // The runtime cancels its tasks, so those that wait for another may panic.
     drop(exit_on_panic);
     // A hung name server or file system can block a thread forever. It is safe not to wait, because the files on disk are
     // always consistent.
-    runtime.shutdown_timeout(BLOCKING_WORK_TIMEOUT);
+    requests.shutdown_timeout(BLOCKING_WORK_TIMEOUT);
+    main.shutdown_timeout(BLOCKING_WORK_TIMEOUT);
     log.drain(SHUTDOWN_TIMEOUT);
     result
 }
@@ -130,7 +134,7 @@ pub fn purge(data_root: &Path, exec_root: &Path) -> Result<Vec<(PathBuf, Vec<Str
 }
 
 /// Runs a daemon until SIGTERM or SIGINT.
-async fn serve(config: Config, load: Reload, logging: Logging) -> Result<()> {
+async fn serve(config: Config, load: Reload, logging: Logging, requests: &Handle) -> Result<()> {
     // Install the handler first, so that a SIGHUP during startup does not end the process.
     let hangups = signal(SignalKind::hangup()).context("failed to handle SIGHUP")?;
     let addresses = &config.addresses;
@@ -224,7 +228,9 @@ async fn serve(config: Config, load: Reload, logging: Logging) -> Result<()> {
         membership.clone(),
         info.subscribe(),
     );
-    let backend = backend.with_audit_log(audit_log);
+    let backend = backend
+        .with_audit_log(audit_log)
+        .with_workers(requests.clone());
     for_managers.get_or_init(|| api::Api::for_managers(backend.clone()));
     let mut serving = JoinSet::new();
     if let Some(listener) = metrics {

@@ -22,6 +22,7 @@ use shoal_types::{
     text::error_chain,
     wire::{LogOptions, NetworkAssignment},
 };
+use tokio::runtime::Handle;
 
 use super::{
     address::{self, AddressError},
@@ -37,6 +38,8 @@ pub(crate) struct SwarmMembership {
     pub(crate) node: Arc<Node>,
     /// The machine's addresses when the daemon started. Empty with `--vxlan-nodes-only`.
     unfiltered: Vec<IpAddr>,
+    /// The daemon's main runtime.
+    runtime: Handle,
 }
 
 impl Membership for SwarmMembership {
@@ -132,7 +135,7 @@ impl Membership for SwarmMembership {
     fn unlock(&self, key: UnlockKey) -> BoxFuture<'_, Result<()>> {
         let node = self.node.clone();
         Box::pin(async move {
-            let unlocked = detached("unlock the swarm", async move { node.unlock(key).await });
+            let unlocked = self.detached("unlock the swarm", async move { node.unlock(key).await });
             if unlocked.await?.map_err(failed("unlock the swarm"))? {
                 return Ok(());
             }
@@ -145,7 +148,7 @@ impl Membership for SwarmMembership {
     fn leave(&self, force: bool) -> BoxFuture<'_, Result<()>> {
         let node = self.node.clone();
         Box::pin(async move {
-            let left = detached("leave the swarm", async move { node.leave(force).await });
+            let left = self.detached("leave the swarm", async move { node.leave(force).await });
             left.await?.map_err(|error| match error {
                 LeaveError::NotMember | LeaveError::Manager { .. } => unavailable(error),
                 LeaveError::Directory(_) => failed("leave the swarm")(error),
@@ -279,7 +282,21 @@ impl SwarmMembership {
         if !vxlan_nodes_only {
             unfiltered.extend(address::host_addresses().into_iter().map(|(_, ip)| ip));
         }
-        Self { node, unfiltered }
+        Self {
+            node,
+            unfiltered,
+            runtime: Handle::current(),
+        }
+    }
+
+    /// Runs an operation in a task of its own, so that a client's disconnect cannot cancel it halfway.
+    /// The sessions that it starts must not stay on the threads of requests.
+    async fn detached<T: Send + 'static>(
+        &self,
+        action: &'static str,
+        operation: impl Future<Output = T> + Send + 'static,
+    ) -> Result<T> {
+        self.runtime.spawn(operation).await.map_err(failed(action))
     }
 
     async fn init_swarm(&self, request: InitRequest) -> Result<NodeId> {
@@ -297,7 +314,7 @@ impl SwarmMembership {
         if request.force_new_cluster {
             let node = self.node.clone();
             let force = async move { node.force_new_cluster(addresses).await };
-            let forced = detached("force a new cluster", force).await?;
+            let forced = self.detached("force a new cluster", force).await?;
             return forced.map_err(|error| match error {
                 InitError::Member(MemberError::Address(error)) => address_error(&error),
                 InitError::NoSwarm
@@ -335,7 +352,7 @@ impl SwarmMembership {
         };
         let node = self.node.clone();
         let init = async move { node.init(addresses, edit).await };
-        let initialised = detached("initialise the swarm", init).await?;
+        let initialised = self.detached("initialise the swarm", init).await?;
         initialised.map_err(|error| match error {
             InitError::AlreadyMember => unavailable(error),
             InitError::Address(error) => address_error(&error),
@@ -370,7 +387,9 @@ impl SwarmMembership {
             params.addresses.advertise_listener();
         }
         let node = self.node.clone();
-        let joined = detached("join the swarm", async move { node.join(params).await }).await?;
+        let joined = self
+            .detached("join the swarm", async move { node.join(params).await })
+            .await?;
         joined.map_err(|error| match error {
             JoinError::AlreadyMember
             | JoinError::Failed(_)
@@ -385,14 +404,6 @@ impl SwarmMembership {
             JoinError::Directory(_) => failed("join the swarm")(error),
         })
     }
-}
-
-/// Runs an operation in a task of its own, so that a client's disconnect cannot cancel it halfway.
-async fn detached<T: Send + 'static>(
-    action: &'static str,
-    operation: impl Future<Output = T> + Send + 'static,
-) -> Result<T> {
-    tokio::spawn(operation).await.map_err(failed(action))
 }
 
 fn invalid(error: impl ToString) -> SwarmError {

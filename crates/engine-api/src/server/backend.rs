@@ -7,7 +7,7 @@ use http::{StatusCode, request::Parts};
 use shoal_buildkit::server::Server;
 use shoal_engine::Engine;
 use shoal_types::object::LeaseId;
-use tokio::sync::watch;
+use tokio::{runtime::Handle, sync::watch};
 
 use super::{
     access::{audit_log::AuditLog, auth::Caller},
@@ -43,6 +43,7 @@ pub struct NodeParts {
     pub(crate) buildkit: Server,
     pub(crate) request_counts: Arc<RequestCounts>,
     pub(crate) audit_log: Option<Arc<AuditLog>>,
+    pub(crate) workers: Handle,
 }
 
 impl Backend {
@@ -64,6 +65,7 @@ impl Backend {
             journal,
             request_counts: Arc::default(),
             audit_log: None,
+            workers: Handle::current(),
         };
         Self {
             parts: Arc::new(parts),
@@ -75,6 +77,13 @@ impl Backend {
     #[must_use]
     pub fn with_audit_log(mut self, directory: PathBuf) -> Self {
         Arc::make_mut(&mut self.parts).audit_log = Some(Arc::new(AuditLog::new(directory)));
+        self
+    }
+
+    /// Runs the handlers of requests on `workers`. The connections stay on their listener's runtime.
+    #[must_use]
+    pub fn with_workers(mut self, workers: Handle) -> Self {
+        Arc::make_mut(&mut self.parts).workers = workers;
         self
     }
 

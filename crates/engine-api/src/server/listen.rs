@@ -1,7 +1,6 @@
 //! Accept loops.
 
 use std::{
-    convert::Infallible,
     future::Future,
     io,
     net::{IpAddr, Ipv4Addr, SocketAddr},
@@ -10,7 +9,7 @@ use std::{
 };
 
 use axum::body::Body;
-use futures_util::{FutureExt, future::BoxFuture};
+use futures_util::{FutureExt, TryFutureExt, future::BoxFuture};
 use hyper::{body::Incoming, service::service_fn};
 use hyper_util::{
     rt::{TokioExecutor, TokioIo},
@@ -31,6 +30,7 @@ use super::{
     api::Api,
     connection_limit::{Connection, Connections},
     first_line::FirstLine,
+    workers::{self, SERVES_CLIENT},
 };
 use crate::swarm::BoxDuplex;
 
@@ -132,35 +132,28 @@ where
     SERVES_CLIENT.scope((), serving).await;
 }
 
-tokio::task_local! {
-    static SERVES_CLIENT: ();
-}
-
-/// Returns whether the calling task serves one connection, so that nothing else depends on it.
-pub fn is_serving_client() -> bool {
-    SERVES_CLIENT.try_with(|()| ()).is_ok()
-}
-
 async fn connection<Io>(io: Io, api: Api, stop: CancellationToken, slot: Option<Arc<Connection>>)
 where
     Io: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
     let builder = Builder::new(TokioExecutor::new());
     let service = service_fn(move |request: http::Request<Incoming>| {
-        let api = api.clone();
         let noted = slot.as_ref().map(Connection::request);
-        async move {
-            let answer = match &api.site {
+        let own = api.clone();
+        let answer = async move {
+            match &own.site {
                 Some(site) if is_page_path(request.uri().path()) => {
-                    show_page(site, &api, request).await.map(Body::new)
+                    show_page(site, &own, request).await.map(Body::new)
                 }
-                _ => api.answer(request.map(Body::new)).await,
-            };
-            Ok::<_, Infallible>(match noted {
-                Some(noted) => noted.until_answered(answer),
-                None => answer,
-            })
-        }
+                _ => own.answer(request.map(Body::new)).await,
+            }
+        };
+
+        // A handler that panics ends the connection.
+        workers::spawn(api.backend(), answer.boxed()).map_ok(|answer| match noted {
+            Some(noted) => noted.until_answered(answer),
+            None => answer,
+        })
     });
     let mut connection = pin!(
         builder
@@ -220,8 +213,8 @@ impl RoutedPage {
                 .get("x-real-ip")
                 .and_then(|value| value.to_str().ok()?.parse::<IpAddr>().ok());
             let peer = client.map_or(Peer::Unknown, |ip| Peer::Address(SocketAddr::new(ip, 0)));
-            show_page(&self.site, &self.api.clone().with_peer(peer), request)
-                .map(Ok::<_, Infallible>)
+            let page = show_page(&self.site, &self.api.clone().with_peer(peer), request);
+            workers::spawn(self.api.backend(), page)
         });
         let connection = hyper::server::conn::http1::Builder::new()
             .serve_connection(TokioIo::new(stream), service);

@@ -17,6 +17,7 @@ mod find;
 mod first_line;
 mod forward;
 mod hijack;
+mod list;
 mod listen;
 mod logs;
 mod names;
@@ -31,11 +32,13 @@ mod routes;
 mod stream;
 mod upgrade;
 mod version;
+mod workers;
 
 pub use self::{
     access::audit::Peer,
     api::Api,
     backend::Backend,
-    listen::{Listener, RoutedPage, is_serving_client, serve, serve_stream, serve_tokens},
+    listen::{Listener, RoutedPage, serve, serve_stream, serve_tokens},
     routes::updates::NodeRegistries,
+    workers::is_serving_client,
 };

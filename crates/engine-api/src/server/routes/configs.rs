@@ -3,7 +3,9 @@
 //! Docker's `stack rm` removes the configs that have the stack's label, and so also the project's
 //! history. Other lists show only the users' configs.
 
-use axum::extract::Path;
+use std::sync::Arc;
+
+use axum::{extract::Path, response::Response};
 use http::StatusCode;
 use shoal_manager::projects::deployments::configs;
 use shoal_types::{
@@ -23,11 +25,7 @@ use crate::{
     wire,
 };
 
-pub(crate) async fn list(
-    backend: Backend,
-    caller: Caller,
-    query: Query,
-) -> ApiResult<Json<Vec<wire::Secret>>> {
+pub(crate) async fn list(backend: Backend, caller: Caller, query: Query) -> ApiResult<Response> {
     let manager = backend.manager()?;
     let filters = query.filters(Config::FILTERS)?;
     let state = manager.state().await?;
@@ -37,12 +35,10 @@ pub(crate) async fn list(
     let presented = stack
         .map(|stack| configs::of_stack(&state, stack))
         .unwrap_or_default();
-    let all = state
-        .list::<Config>()
-        .map(|config| &**config)
-        .chain(&presented);
+    let presented: Vec<_> = presented.into_iter().map(Arc::new).collect();
+    let all = state.list::<Config>().chain(&presented);
     let all = all.filter(|config| stack.is_some() || !is_deployment_config(&config.labels));
-    Ok(Json(named::select(all, &filters, &caller)))
+    Ok(named::select(&backend, all, &filters, caller))
 }
 
 pub(crate) async fn inspect(

@@ -1,6 +1,8 @@
 //! Handlers that list, inspect, create, update and remove secrets and configs.
 
-use axum::extract::Path;
+use std::sync::Arc;
+
+use axum::{extract::Path, response::Response};
 use http::StatusCode;
 use shoal_manager::{ControlError, State, access::ObjectKind, variables::pattern_for};
 use shoal_types::{
@@ -20,7 +22,7 @@ use crate::{
         body::Json,
         error::{ApiError, ApiResult},
         filters::Filters,
-        find,
+        find, list,
         query::Query,
     },
     wire,
@@ -143,20 +145,20 @@ pub(crate) async fn list<K: Resource>(
     backend: Backend,
     caller: Caller,
     query: Query,
-) -> ApiResult<Json<Vec<wire::Secret>>> {
+) -> ApiResult<Response> {
     let manager = backend.manager()?;
     let filters = query.filters(K::FILTERS)?;
     let state = manager.state().await?;
-    let objects = state.list::<K>().map(|object| &**object);
-    Ok(Json(select(objects, &filters, &caller)))
+    Ok(select(&backend, state.list::<K>(), &filters, caller))
 }
 
-/// Returns the objects that match `filters`, as `caller` may see them.
+/// Lists the objects that match `filters`, as `caller` may see them.
 pub(super) fn select<'a, K: Resource>(
-    objects: impl Iterator<Item = &'a Named<K>>,
+    backend: &Backend,
+    objects: impl Iterator<Item = &'a Arc<Named<K>>>,
     filters: &Filters,
-    caller: &Caller,
-) -> Vec<wire::Secret> {
+    caller: Caller,
+) -> Response {
     // `stack rm` must not find the variables, which may be the only key to the volumes it keeps.
     let lists_variables = !filters.get("name").is_empty();
     let objects = objects.filter(|object| {
@@ -165,10 +167,13 @@ pub(super) fn select<'a, K: Resource>(
             && filters.any("names", |name| name.eq_ignore_ascii_case(&object.name))
             && filters.prefix("name", &object.name)
             && filters.prefix("id", object.id.as_str())
-            && filters.labels("label", &redact::visible(caller, &object.labels))
+            && filters.labels("label", &redact::visible(&caller, &object.labels))
     });
-    let objects = objects.filter_map(|object| K::inspect_as(object, caller));
-    objects.collect()
+    let objects: Vec<_> = objects.cloned().collect();
+    let shown = objects
+        .into_iter()
+        .filter_map(move |object| K::inspect_as(&object, &caller));
+    list::respond(backend, shown)
 }
 
 pub(crate) async fn inspect<K: Resource>(

@@ -62,7 +62,7 @@ pub(crate) async fn list(
     backend: Backend,
     caller: Caller,
     query: Query,
-) -> ApiResult<Json<Vec<wire::Service>>> {
+) -> ApiResult<axum::response::Response> {
     let manager = backend.manager()?;
     let filters = query.filters(FILTERS)?;
     filters.one_of_if_strict(
@@ -81,11 +81,12 @@ pub(crate) async fn list(
             && filters.exact("runtime", "container")
     });
     let with_status = query.flag("status");
-    let services = services.map(|service| wire::Service {
-        service_status: with_status.then(|| status(&state, service)),
-        ..show(&state, &caller, service, false)
+    let services: Vec<_> = services.cloned().collect();
+    let shown = services.into_iter().map(move |service| wire::Service {
+        service_status: with_status.then(|| status(&state, &service)),
+        ..show(&state, &caller, &service, false)
     });
-    Ok(Json(services.collect()))
+    Ok(crate::server::list::respond(&backend, shown))
 }
 
 pub(super) fn check_runnable(spec: &shoal_types::spec::ServiceSpec) -> ApiResult<()> {

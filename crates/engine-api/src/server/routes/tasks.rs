@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use axum::extract::Path;
+use axum::{extract::Path, response::Response};
 use shoal_manager::{State as Cluster, shown_desired};
 use shoal_types::{
     TaskState,
@@ -17,7 +17,7 @@ use crate::{
         body::Json,
         error::ApiResult,
         filters::Filters,
-        find,
+        find, list,
         query::Query,
     },
     wire,
@@ -34,11 +34,7 @@ const FILTERS: &[&str] = &[
     "_up-to-date",
 ];
 
-pub(crate) async fn list(
-    backend: Backend,
-    caller: Caller,
-    query: Query,
-) -> ApiResult<Json<Vec<wire::Task>>> {
+pub(crate) async fn list(backend: Backend, caller: Caller, query: Query) -> ApiResult<Response> {
     let manager = backend.manager()?;
     let mut filters = query.filters(FILTERS)?;
     // As in Docker, `accepted` is valid but matches no task.
@@ -80,7 +76,7 @@ pub(crate) async fn list(
                 shown_desired(&state, task).as_state().as_str(),
             )
             && filters.labels("label", &redact::visible(&caller, &task.service_labels))
-            && (filters.prefix("name", &task.name()) || filters.prefix("name", &task.service_name))
+            && (filters.prefix("name", &task.service_name) || filters.prefix("name", &task.name()))
             && filters.exact("runtime", "container")
             && (!up_to_date || is_up_to_date(&state, task))
     };
@@ -89,9 +85,15 @@ pub(crate) async fn list(
         [only] => state.tasks_of(*only).collect(),
         _ => state.tasks().collect(),
     };
-    let tasks = tasks.into_iter().filter(|task| wanted(task));
-    let tasks = tasks.map(|task| redact::task(&caller, show(&state, task)));
-    Ok(Json(tasks.collect()))
+    let tasks: Vec<_> = tasks
+        .into_iter()
+        .filter(|task| wanted(task))
+        .cloned()
+        .collect();
+    let shown = tasks
+        .into_iter()
+        .map(move |task| redact::task(&caller, show(&state, &task)));
+    Ok(list::respond(&backend, shown))
 }
 
 /// Resolves the values of the filter `key` to IDs. Returns `None` if the filter is absent.

@@ -240,7 +240,9 @@ impl ImagePlan {
         if node.is_manager() {
             roles.clone_from(&self.all);
         } else {
-            let services = tasks.iter().filter_map(|task| state.service(&task.service));
+            let mut ids: Vec<_> = tasks.iter().map(|task| task.service).collect();
+            ids.dedup();
+            let services = ids.iter().filter_map(|id| state.service(id));
             for spec in services.flat_map(|service| specs_of(service)) {
                 add(&mut roles, spec);
             }

@@ -29,7 +29,7 @@ use crate::{
     clock::Clock,
     cluster::{self, ImageRead, MemberAddress, NoQuorum, Port, TlsPeers},
     control::{Claims, Control},
-    dispatch::{self, Caller, SessionEnd, reports},
+    dispatch::{self, Caller, SessionEnd, reports, rounds},
     executor,
     hub::Hub,
     init::{self, InitError, InitOptions},
@@ -127,6 +127,12 @@ impl Manager {
                 reconcile::run(port.store.clone(), port.hub.clone(), stop.clone()),
                 &controllers,
             );
+            let (store, hub) = (port.store.clone(), port.hub.clone());
+            let dispatcher = stop.clone().run_until_cancelled_owned(async move {
+                let lead = || rounds::run(&store, &hub);
+                hub.sessions.while_leading(lead).await;
+            });
+            tasks.spawn_on(dispatcher, &controllers);
             tasks.spawn(reports::run(
                 port.store.clone(),
                 port.hub.clone(),

@@ -140,6 +140,11 @@ impl Commits {
         self.next_if(|commit| commit.version <= version)
     }
 
+    /// Continues with the commit after `version`, for a receiver that has read the state at it.
+    pub fn continue_after(&mut self, version: Version) {
+        self.after = version;
+    }
+
     /// Continues with the oldest commit that the feed still has. Returns the version before that commit.
     pub fn rewind(&mut self) -> Version {
         if let Some(feed) = self.ring.upgrade() {

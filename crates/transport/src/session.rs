@@ -5,7 +5,7 @@
 
 use std::{io, marker::PhantomData};
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use futures_util::{SinkExt, StreamExt};
 use serde::{Serialize, de::DeserializeOwned};
 use tokio::io::{AsyncRead, AsyncWrite, DuplexStream, ReadHalf, WriteHalf};
@@ -15,6 +15,9 @@ use crate::codec::{self, DecodeError, EncodeError, MAX_ENCODED_BYTES};
 
 /// Bytes an in-process stream holds before its writer waits.
 const LOCAL_BUFFER_BYTES: usize = 256 << 10;
+/// A larger buffer is freed after its message. A leader would otherwise keep one of the size of the
+/// first assignments for each node.
+const KEPT_BUFFER_BYTES: usize = 32 << 10;
 
 #[derive(Debug, thiserror::Error)]
 pub enum SendError {
@@ -78,6 +81,11 @@ impl<Out: Serialize, S: AsyncWrite> Sender<Out, S> {
     pub async fn send(&mut self, message: &Out) -> Result<(), SendError> {
         let bytes = codec::encode(message)?;
         self.frames.send(Bytes::from(bytes)).await?;
+
+        let buffer = self.frames.write_buffer_mut();
+        if buffer.try_reclaim(KEPT_BUFFER_BYTES) {
+            *buffer = BytesMut::new();
+        }
         Ok(())
     }
 

@@ -406,6 +406,8 @@ extensions! {
         300 => needed_volumes: BTreeMap<String, String>;
         /// The value of [`ClusterExtensions::unlimited_logs`].
         320 => unlimited_logs: bool;
+        /// Used only in changes, and only for nodes that support [`FeatureLevel::PEER_CHANGES`].
+        346 => peer_changes: crate::wire::PeerChanges;
     }
 }
 

@@ -69,8 +69,10 @@ impl FeatureLevel {
     /// The level of [the oldest supported release](crate::release::FLOOR). A node below it can
     /// neither join nor connect, so no other code asks about a lower level.
     pub const FLOOR: Self = Self(12);
+    /// An agent accepts [changes of its peers](crate::wire::PeerChanges) instead of their whole list.
+    pub const PEER_CHANGES: Self = Self(13);
     /// The highest level that this build supports.
-    pub const CURRENT: Self = Self(13);
+    pub const CURRENT: Self = Self::PEER_CHANGES;
 }
 
 thread_local! {

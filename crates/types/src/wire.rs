@@ -37,7 +37,7 @@ pub use self::{
         Assignments, DataPeer, ManagerPeer, NetworkAssignment, NetworkEndpoint, NetworkService,
         PublishedPort,
     },
-    changes::{AssignmentChanges, ChangesError, NetworkChange},
+    changes::{AssignmentChanges, ChangesError, NetworkChange, PeerChanges},
     images::{ImageAnswer, ImageRequest, ImageSource},
     log_search::{FoundLine, LogSearch, SearchFrame},
     replica::{

@@ -11,10 +11,12 @@ use shoal_types::{
     extension::AssignmentsExtensions,
     object::{Named, NamedKind, Network, Node, NodeState, Task},
     spec::{FileReference, PortAddress, Role},
-    wire::{Assignments, DataPeer, ManagerPeer, NetworkAssignment, RouterAssignment},
+    wire::{Assignments, DataPeer, ManagerPeer, NetworkAssignment, PeerChanges, RouterAssignment},
 };
 
-use super::{networks::network_assignment, ports::port_addresses};
+use super::{
+    affected::Affected, networks::network_assignment, peers::Peers, ports::port_addresses,
+};
 use crate::{
     images::ImagePlan,
     private_images::PrivateImages,
@@ -31,23 +33,24 @@ pub(crate) fn generation(state: &State) -> Generation {
 /// The parts of assignments that are computed once per state and shared by all nodes.
 #[derive(Debug, Default)]
 pub struct SharedParts {
-    /// The newest state that was requested.
-    newest: Option<Arc<State>>,
     cached: BTreeMap<NetworkId, Arc<NetworkAssignment>>,
     images: Option<ImagePlan>,
     private_images: Option<PrivateImages>,
-    nodes: Option<NodeList>,
+    /// The last list that was computed, and whether that was for the newest state.
+    nodes: (NodeList, bool),
+    /// The differences from earlier lists of peers to the current one.
+    peer_changes: Vec<(Arc<[DataPeer]>, PeerChanges)>,
     port_addresses: Option<Vec<PortAddress>>,
     /// The last router assignment that was computed, and whether that was for the newest state.
     router: (RouterAssignment, bool),
 }
 
 /// The parts of assignments that depend on every node.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct NodeList {
     managers: Vec<ManagerPeer>,
     /// Includes nodes that are down, because their containers and connections may outlive their daemon.
-    peers: Vec<DataPeer>,
+    peers: Arc<[DataPeer]>,
     behind_nat: BTreeSet<std::net::IpAddr>,
     /// The tasks that do not answer some router.
     silent_tasks: BTreeSet<TaskId>,
@@ -76,32 +79,22 @@ impl NodeList {
         let ids = tasks.iter().map(|task| task.id);
         has_routes.then(|| ids.filter(|id| self.silent_tasks.contains(id)).collect())
     }
-
-    /// Returns the data path addresses of the nodes other than `node`. Keys are sent only `with_keys`.
-    fn peers_of(&self, node: NodeId, with_keys: bool) -> Vec<DataPeer> {
-        let mut peers = self.peers.clone();
-        peers.retain(|peer| peer.node != node);
-        for peer in &mut peers {
-            peer.key = peer.key.filter(|_| with_keys);
-        }
-        peers
-    }
 }
 
 impl SharedParts {
-    pub(crate) fn state(&self) -> Option<Arc<State>> {
-        self.newest.clone()
-    }
-
-    /// Returns `state`, or a newer one that is already cached. Alternating between two states would recompute
-    /// everything each time.
-    pub(crate) fn newest(&mut self, state: &Arc<State>) -> Arc<State> {
-        if let Some(known) = &self.newest
-            && known.version() >= state.version()
-        {
-            return known.clone();
+    /// Moves on to `state`, which differs from the last one by `affected`. Returns the networks
+    /// whose assignments have changed.
+    pub(super) fn advance(&mut self, state: &State, affected: &Affected) -> BTreeSet<NetworkId> {
+        if affected.all_nodes {
+            (self.images, self.private_images, self.port_addresses) = (None, None, None);
+            (self.nodes.1, self.router.1) = (false, false);
         }
+
+        let mut changed = BTreeSet::new();
         self.cached.retain(|id, cached| {
+            if !affected.all_networks && !affected.networks.contains(id) {
+                return true;
+            }
             let Some(network) = state.network(id) else {
                 return false;
             };
@@ -109,14 +102,37 @@ impl SharedParts {
             let now = network_assignment(state, network);
             if **cached != now {
                 *cached = Arc::new(now);
+                changed.insert(*id);
             }
             true
         });
-        (self.images, self.nodes) = (None, None);
-        self.router.1 = false;
-        self.port_addresses = None;
-        self.private_images = None;
-        self.newest.insert(state.clone()).clone()
+        changed
+    }
+
+    /// Returns the difference from `old` to `new`, which must be the current list of peers.
+    pub(super) fn peer_changes(&mut self, old: &Arc<[DataPeer]>, new: &[DataPeer]) -> &PeerChanges {
+        let mut known = self.peer_changes.iter();
+        let at = known.position(|(from, _)| Arc::ptr_eq(from, old));
+        let at = at.unwrap_or_else(|| {
+            self.peer_changes
+                .push((old.clone(), PeerChanges::between(old, new)));
+            self.peer_changes.len() - 1
+        });
+        &self.peer_changes[at].1
+    }
+
+    /// Returns the list of nodes. `state` must be the newest state.
+    fn nodes(&mut self, state: &State) -> &NodeList {
+        if !self.nodes.1 {
+            let mut list = NodeList::new(state);
+            if list.peers == self.nodes.0.peers {
+                list.peers = self.nodes.0.peers.clone();
+            } else {
+                self.peer_changes.clear();
+            }
+            self.nodes = (list, true);
+        }
+        &self.nodes.0
     }
 
     /// Returns the assignment of the router on `node`, if it runs one. `state` must be the newest state.
@@ -176,6 +192,17 @@ fn with_current_writers(state: &State, task: &Arc<Task>) -> Arc<Task> {
 
 /// Returns the assignments of `node`.
 pub fn assignments_with(shared: &mut SharedParts, state: &State, node: NodeId) -> Assignments {
+    let (mut set, peers) = assignments_apart(shared, state, node);
+    set.peers = peers.to_vec();
+    set
+}
+
+/// Returns the assignments of `node` without their peers, and those peers.
+pub(super) fn assignments_apart(
+    shared: &mut SharedParts,
+    state: &State,
+    node: NodeId,
+) -> (Assignments, Peers) {
     let tasks: Vec<Arc<Task>> = state
         .tasks_on(node)
         .filter(|task| is_assigned(task) && !is_withheld(state, task))
@@ -237,7 +264,7 @@ pub fn assignments_with(shared: &mut SharedParts, state: &State, node: NodeId) -
     }
     let networks = networks.into_values();
     let networks = networks.map(|network| shared.get(state, network)).collect();
-    let nodes = shared.nodes.get_or_insert_with(|| NodeList::new(state));
+    let nodes = shared.nodes(state);
     extensions.replicated = crate::volumes::replicas::replicated_volumes(state, node);
     if own.is_some() {
         extensions.directories = crate::volumes::directories::assigned(state, node);
@@ -256,7 +283,13 @@ pub fn assignments_with(shared: &mut SharedParts, state: &State, node: NodeId) -
     extensions.silent_tasks = nodes.silent_among(&tasks);
     extensions.behind_nat.clone_from(&nodes.behind_nat);
     extensions.is_drill = state.is_drill();
-    Assignments {
+
+    let peers = Peers {
+        all: nodes.peers.clone(),
+        node,
+        with_keys: are_any_encrypted,
+    };
+    let set = Assignments {
         generation: generation(state),
         tasks,
         networks,
@@ -264,11 +297,12 @@ pub fn assignments_with(shared: &mut SharedParts, state: &State, node: NodeId) -
         configs: configs.into_values().collect(),
         role: own.map_or(Role::Worker, |node| node.spec.role),
         managers: nodes.managers.clone(),
-        peers: nodes.peers_of(node, are_any_encrypted),
+        peers: Vec::new(),
         data_path_port: state.cluster().map_or(0, |cluster| cluster.data_path_port),
         containers,
         extensions,
-    }
+    };
+    (set, peers)
 }
 
 /// Returns whether the task would start on a volume that it must leave. Its node gets the task once

@@ -1,7 +1,7 @@
 //! Serves one agent's session: admits the agent, sends its assignments and receives its reports.
 //!
-//! Assignments are computed from the newest state when the connection can take them, so a slow agent gets fewer sets
-//! and never a backlog.
+//! The [dispatcher](super::rounds) computes the assignments. A session only passes messages on, so
+//! that it answers heartbeats however large the cluster is.
 //!
 //! A node that has sent a volume away gets a session only after the leader has committed that
 //! report. A deposed or restored leader therefore does not start a task on that copy.
@@ -12,20 +12,20 @@ use rand::{RngExt, rng};
 use shoal_raft_store::{State, Store};
 use shoal_transport::session::{self, ReceiveError, Receiver, SendError, Sender};
 use shoal_types::{
-    Generation, NodeId,
-    object::{Config, NodeDescription, NodeState, Secret, Task},
-    spec::{PortConfig, PublishMode},
-    wire::{
-        AgentMessage, AssignmentChanges, Assignments, ManagerMessage, ManagerPeer,
-        NetworkAssignment,
-    },
+    NodeId,
+    format::FeatureLevel,
+    object::{NodeDescription, NodeState},
+    wire::{AgentMessage, ManagerMessage, ManagerPeer},
 };
 use tokio::{
     io::{AsyncRead, AsyncWrite},
-    time::{Instant, sleep_until, timeout},
+    time::timeout,
 };
 
-use super::{assignments::empty_assignments, stops::Stops};
+use super::{
+    assignments::empty_assignments,
+    link::{Link, Update},
+};
 use crate::{
     cluster::address,
     hub::{Hub, Session},
@@ -40,14 +40,6 @@ const LEADER_TIMEOUT: Duration = Duration::from_secs(2);
 const DESCRIPTION_TIMEOUT: Duration = Duration::from_secs(1);
 /// Longer status messages are truncated, because every one of them is replicated.
 const MAX_TEXT_BYTES: usize = 4096;
-/// Commits come in bursts. This delay lets one set cover a burst.
-const COALESCE: Duration = Duration::from_millis(2);
-/// The pause between two computations of a node's assignments, per connected node. One takes about this long, so the
-/// leader's load stays bounded as the cluster grows.
-const PAUSE_PER_NODE: Duration = Duration::from_micros(50);
-/// The pause is also at least this multiple of the last computation's duration, so that the load does not grow
-/// quadratically with a node's tasks.
-const PAUSE_FACTOR: u32 = 3;
 
 /// Why a session ended. None of these needs action, because the agent reconnects.
 #[derive(Debug, thiserror::Error)]
@@ -90,12 +82,12 @@ where
 {
     let (mut to_agent, mut from_agent) = session::open(stream);
     match welcome(store, hub, caller, &mut to_agent, &mut from_agent).await {
-        Ok((session, period)) => {
+        Ok(session) => {
             // The first half to finish ends the session. The other is dropped with its stream, so no partial message is
             // ever processed.
             let end = tokio::select! {
                 end = receive_messages(hub, &session, from_agent) => end,
-                end = send_messages(store, hub, &session, period, to_agent) => end,
+                end = send_messages(store, hub, &session, to_agent) => end,
                 () = session.ended.cancelled() => SessionEnd::Superseded,
             };
             hub.sessions.close(&session);
@@ -118,14 +110,14 @@ where
     }
 }
 
-/// Admits the agent. Returns its session and the heartbeat period.
+/// Admits the agent.
 async fn welcome<S: AsyncRead + AsyncWrite>(
     store: &Store,
     hub: &Hub,
     caller: Caller,
     to_agent: &mut ToAgent<S>,
     from_agent: &mut FromAgent<S>,
-) -> Result<(Arc<Session>, Duration), SessionEnd> {
+) -> Result<Arc<Session>, SessionEnd> {
     let hello = timeout(HELLO_TIMEOUT, from_agent.receive())
         .await
         .map_err(|_elapsed| SessionEnd::NoHello)??;
@@ -194,16 +186,18 @@ async fn welcome<S: AsyncRead + AsyncWrite>(
         return Err(SessionEnd::Elsewhere { leader: None });
     }
 
+    let level = description.extensions.feature_level;
+    let link = Link::new(node, was_down, level >= FeatureLevel::PEER_CHANGES);
     let session = hub
         .sessions
-        .open(node, caller.addr, was_down)
+        .open(node, caller.addr, link)
         .ok_or(SessionEnd::Superseded)?;
     let period = hub.sessions.heartbeat_period(&store.state());
     to_agent.send(&welcome_for(period)).await?;
     to_agent.send(&ManagerMessage::ServesImages).await?;
     to_agent.send(&ManagerMessage::WantsUsage).await?;
     to_agent.send(&ManagerMessage::WantsTraffic).await?;
-    Ok((session, period))
+    Ok(session)
 }
 
 /// Ends the tasks that a reboot has cost `node`. If this fails, the node reports them as failed.
@@ -357,20 +351,14 @@ async fn send_messages<S: AsyncWrite>(
     store: &Store,
     hub: &Hub,
     session: &Arc<Session>,
-    mut period: Duration,
     mut to_agent: ToAgent<S>,
 ) -> SessionEnd {
-    let mut states = store.watch();
-    let mut caught_up = hub.sessions.progressed.subscribe();
-    let mut sent: Option<Assignments> = None;
-    let mut stops = Stops::default();
-    let mut computed_at = Instant::now();
-    let mut took = Duration::ZERO;
-    // When to compute the assignments next, if the state has changed.
-    let mut compute_at = Some(computed_at);
     loop {
         let mut messages = Vec::new();
         let outbox = session.take_outbox();
+        if outbox.is_dismissed {
+            return dismiss(store, session.node, &mut to_agent).await;
+        }
         if !outbox.accepted.is_empty() {
             messages.push(ManagerMessage::StatusAccepted(outbox.accepted));
         }
@@ -380,58 +368,22 @@ async fn send_messages<S: AsyncWrite>(
             messages.push(ManagerMessage::Lease { serial, volumes });
         }
         if outbox.probe {
-            messages.push(welcome_for(period));
+            messages.push(welcome_for(hub.sessions.heartbeat_period(&store.state())));
         }
-        if compute_at.is_some_and(|at| at <= Instant::now()) {
-            (computed_at, compute_at) = (Instant::now(), None);
-            let state = states.borrow_and_update().clone();
-            if state.node(&session.node).is_none() {
-                return dismiss(store, session.node, &mut to_agent).await;
-            }
-            let wanted = hub.sessions.heartbeat_period(&state);
-            if wanted != period {
-                period = wanted;
-                messages.push(welcome_for(period));
-            }
-            let mut next = hub.assignments(&state, session.node);
-            let generation = next.generation;
-            caught_up.mark_unchanged();
-            if sent.is_some() || !session.was_down {
-                let confirmed = || hub.sessions.confirmed(session.node, &state);
-                stops.hold_back(sent.as_ref(), &mut next, hub.clock.steady(), confirmed);
-            }
-            let message = assignment_message(sent.as_ref(), &next);
-            hub.sessions
-                .note_examined(session, generation, message.is_some());
-            if let Some(message) = message {
-                messages.push(message);
-                sent = Some(next);
-            }
-            took = computed_at.elapsed();
-        }
+        let has_update = outbox.update.is_some();
+        messages.extend(outbox.update.map(Update::into_message));
+
         for message in messages {
             if let Err(error) = to_agent.send(&message).await {
                 return error.into();
             }
         }
-        let stop_deadline = stops.end().filter(|_| compute_at.is_none());
-        let stop_deadline = stop_deadline.map(|end| Instant::now() + end.since(hub.clock.steady()));
-        let next_computation = || {
-            let share = (PAUSE_PER_NODE * hub.sessions.count()).max(took + took * PAUSE_FACTOR);
-            Some((computed_at + share).max(Instant::now() + COALESCE))
-        };
-        // All arms are cancel-safe: notifications and unseen states are kept for the next iteration.
+        if has_update {
+            hub.sessions.note_sent(session);
+        }
+
+        // Both arms are cancel-safe: a notification is kept for the next iteration.
         tokio::select! {
-            changed = states.changed(), if compute_at.is_none() => {
-                if changed.is_err() {
-                    return SessionEnd::Stopped;
-                }
-                compute_at = next_computation();
-            }
-            () = sleep_until(compute_at.unwrap_or(computed_at)), if compute_at.is_some() => {}
-            // The sender lives as long as the hub, so this cannot fail.
-            _ = caught_up.changed(), if stop_deadline.is_some() => compute_at = next_computation(),
-            () = sleep_until(stop_deadline.unwrap_or(computed_at)), if stop_deadline.is_some() => compute_at = stop_deadline,
             () = session.outbox_filled.notified() => {}
             () = session.heartbeat.notified() => {
                 // The kernel of a stalled process still accepts data, so only an answer shows the agent that the
@@ -445,69 +397,6 @@ async fn send_messages<S: AsyncWrite>(
     }
 }
 
-/// Returns the message that brings a node from `last`, the previous set of this session, to `next`.
-pub fn assignment_message(
-    last: Option<&Assignments>,
-    next: &Assignments,
-) -> Option<ManagerMessage> {
-    // A node ignores the sets of a restored manager until the epoch is raised.
-    match last.filter(|last| last.generation.epoch() == next.generation.epoch()) {
-        None => Some(ManagerMessage::Assignments(next.clone())),
-        Some(last) if same_content(last, next) => None,
-        Some(last) => {
-            let changes = AssignmentChanges::between(last, next, same_for_node);
-            Some(ManagerMessage::Changes(Box::new(changes)))
-        }
-    }
-}
-
-/// Returns whether the sets are equal in everything that the node acts on. This ignores the generation and the tasks'
-/// statuses.
-fn same_content(a: &Assignments, b: &Assignments) -> bool {
-    let Assignments {
-        generation: Generation(_),
-        tasks,
-        networks,
-        secrets,
-        configs,
-        role,
-        managers,
-        peers,
-        data_path_port,
-        containers,
-        extensions,
-    } = a;
-    all_alike(tasks, &b.tasks, same_for_node)
-        && all_alike(secrets, &b.secrets, Secret::eq)
-        && all_alike(configs, &b.configs, Config::eq)
-        && all_alike(networks, &b.networks, NetworkAssignment::eq)
-        && *role == b.role
-        && *managers == b.managers
-        && *peers == b.peers
-        && *data_path_port == b.data_path_port
-        && *containers == b.containers
-        && *extensions == b.extensions
-}
-
-/// Compares pointers first, because unchanged objects are shared.
-fn all_alike<T>(a: &[Arc<T>], b: &[Arc<T>], alike: fn(&T, &T) -> bool) -> bool {
-    let alike = |(a, b): (&Arc<T>, &Arc<T>)| Arc::ptr_eq(a, b) || alike(a, b);
-    a.len() == b.len() && a.iter().zip(b).all(alike)
-}
-
-/// Returns whether two versions of a task are the same to its node. The spec never changes, and host ports are released
-/// when the task ends.
-fn same_for_node(a: &Task, b: &Task) -> bool {
-    let has_ended = |task: &Task| task.status.state.is_terminal();
-    let on_host = |port: &PortConfig| port.mode == PublishMode::Host;
-    a.id == b.id
-        && a.desired == b.desired
-        && a.is_single_writer() == b.is_single_writer()
-        && a.attachments == b.attachments
-        && a.extensions == b.extensions
-        && (has_ended(a) == has_ended(b) || !a.endpoint.ports.iter().any(on_host))
-}
-
 fn clip(text: &mut String) {
     if text.len() > MAX_TEXT_BYTES {
         text.truncate(text.floor_char_boundary(MAX_TEXT_BYTES));
@@ -517,7 +406,7 @@ fn clip(text: &mut String) {
 #[cfg(test)]
 mod tests {
     use shoal_raft_store::{Change, Command};
-    use shoal_types::{Desired, TaskState, Timestamp, Version, format::FeatureLevel};
+    use shoal_types::{Timestamp, Version, format::FeatureLevel};
 
     use super::*;
     use crate::testing;
@@ -538,51 +427,5 @@ mod tests {
         let refusal = check_node(&state, old.id, &old.description).unwrap_err();
         assert!(refusal.to_string().contains("install Shoal"), "{refusal}");
         assert!(check_node(&state, old.id, &testing::node(1).description).is_ok());
-    }
-
-    #[test]
-    fn a_set_is_new_when_orders_change_but_not_for_what_the_node_reported() {
-        let set = |edit: fn(&mut Task)| {
-            let mut task = testing::task(1, 1);
-            edit(&mut task);
-            Assignments {
-                tasks: vec![Arc::new(task)],
-                ..Assignments::default()
-            }
-        };
-        let same = |edit| same_content(&set(|_| {}), &set(edit));
-        assert!(same(|task| task.status.state = TaskState::Running));
-        assert!(same(|task| task.status.state = TaskState::Failed));
-        assert!(!same(|task| task.desired = Desired::Shutdown));
-        assert!(!same(|task| task.id = testing::task_id(2)));
-        let port = |mode| PortConfig {
-            name: String::new(),
-            protocol: shoal_types::spec::Protocol::Tcp,
-            target: 80,
-            published: 80,
-            mode,
-        };
-        let with_port = |state| {
-            let mut task = testing::task(1, 1);
-            task.endpoint.ports = vec![port(PublishMode::Host)];
-            task.status.state = state;
-            task
-        };
-        let (running, failed) = (with_port(TaskState::Running), with_port(TaskState::Failed));
-        assert!(!same_for_node(&running, &failed), "its port is free now");
-    }
-
-    #[test]
-    fn a_new_epoch_sends_the_complete_set_again() {
-        let set = |epoch, version| Assignments {
-            generation: Generation::of(epoch, shoal_types::Version(version)),
-            ..Assignments::default()
-        };
-
-        assert_eq!(assignment_message(Some(&set(0, 5)), &set(0, 6)), None);
-        assert_eq!(
-            assignment_message(Some(&set(0, 5)), &set(1, 6)),
-            Some(ManagerMessage::Assignments(set(1, 6)))
-        );
     }
 }

@@ -17,7 +17,7 @@ use shoal_transport::{clock, stream::Stream};
 use shoal_types::{
     NodeId, Version,
     object::NodeFault,
-    wire::{Assignments, NodeUsage, Open, TrafficReport, backup},
+    wire::{NodeUsage, Open, TrafficReport, backup},
 };
 use tokio::{sync::watch, time::timeout};
 
@@ -27,7 +27,6 @@ use self::{
 use crate::{
     backups,
     clock::Clock,
-    dispatch::assignments::{SharedParts, assignments_with},
     liveness::LivenessConfig,
     name_locks::NameLocks,
     problems::problem::Problems,
@@ -65,7 +64,7 @@ pub(crate) struct Hub {
     pub(crate) problems_version: watch::Sender<Version>,
     /// Updates the list of problems without the usual delay.
     pub(crate) problems_due: tokio::sync::Notify,
-    shared: Mutex<SharedParts>,
+    dispatched: Mutex<Option<Arc<State>>>,
 }
 
 impl Hub {
@@ -88,7 +87,7 @@ impl Hub {
             restores: Mutex::default(),
             problems_version: watch::Sender::new(Version(0)),
             problems_due: tokio::sync::Notify::new(),
-            shared: Mutex::default(),
+            dispatched: Mutex::default(),
             usage: watch::Sender::default(),
             viewed_volumes: watch::Sender::default(),
         }
@@ -107,7 +106,7 @@ impl Hub {
         self.restores.lock().clear();
         self.time.restart();
         *self.idle.lock() = IdleServices::default();
-        *self.shared.lock() = SharedParts::default();
+        *self.dispatched.lock() = None;
         self.usage.send_replace(ClusterUsage::default());
     }
 
@@ -190,14 +189,10 @@ impl Hub {
 
     /// Returns the newest state from which a node has got assignments.
     pub(crate) fn dispatched_state(&self) -> Option<Arc<State>> {
-        self.shared.lock().state()
+        self.dispatched.lock().clone()
     }
 
-    /// Returns the assignments of `node`, computed from `state` or a newer state. The network data in them is shared between
-    /// all nodes' assignments.
-    pub(crate) fn assignments(&self, state: &Arc<State>, node: NodeId) -> Assignments {
-        let mut shared = self.shared.lock();
-        let state = shared.newest(state);
-        assignments_with(&mut shared, &state, node)
+    pub(crate) fn set_dispatched_state(&self, state: &Arc<State>) {
+        *self.dispatched.lock() = Some(state.clone());
     }
 }

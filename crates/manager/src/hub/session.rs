@@ -7,14 +7,17 @@ use shoal_types::{Generation, NodeId, TaskId, TaskState, wire::Open};
 use tokio::{sync::Notify, time::Instant};
 use tokio_util::sync::CancellationToken;
 
+use crate::dispatch::{Link, Update};
+
 /// The session of one agent. It ends when the same node opens a newer session.
 pub(crate) struct Session {
     pub(crate) id: u64,
     pub(crate) node: NodeId,
     /// The agent's address; `None` for the agent in this process.
     pub(crate) addr: Option<String>,
-    /// Whether the node was down when the session started. If so, no other node is sending traffic to its tasks.
-    pub(crate) was_down: bool,
+    /// Only the dispatcher uses this.
+    pub(crate) link: Mutex<Link>,
+    pub(super) sending: Mutex<Sending>,
     pub(crate) ended: CancellationToken,
     /// Notified when the outbox has something to send.
     pub(crate) outbox_filled: Notify,
@@ -27,9 +30,21 @@ pub(crate) struct Session {
     pub(super) progress: Mutex<Progress>,
 }
 
-/// The messages that wait to be sent to an agent, other than assignments.
+/// The progress of the last update of the assignments.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Sending {
+    Done,
+    Underway,
+    /// The dispatcher waits with the next update.
+    Awaited,
+}
+
+/// The messages that wait to be sent to an agent.
 #[derive(Default)]
 pub(crate) struct Outbox {
+    pub(crate) update: Option<Update>,
+    /// The node has been removed.
+    pub(crate) is_dismissed: bool,
     /// Task states whose reports were committed.
     pub(crate) accepted: Vec<(TaskId, TaskState)>,
     /// Streams that the agent should open, with their tickets.
@@ -63,12 +78,13 @@ impl Progress {
 }
 
 impl Session {
-    pub(super) fn new(id: u64, node: NodeId, addr: Option<String>, was_down: bool) -> Self {
+    pub(super) fn new(id: u64, node: NodeId, addr: Option<String>, link: Link) -> Self {
         Self {
             id,
             node,
             addr,
-            was_down,
+            link: Mutex::new(link),
+            sending: Mutex::new(Sending::Done),
             ended: CancellationToken::new(),
             outbox_filled: Notify::new(),
             heartbeat: Notify::new(),
@@ -82,6 +98,29 @@ impl Session {
     /// Tells the agent that its report of `task` in `state` is committed.
     pub(crate) fn acknowledge(&self, task: TaskId, state: TaskState) {
         self.enqueue(|outbox| outbox.accepted.push((task, state)));
+    }
+
+    /// Returns whether the last update has been sent. If not, its end starts another round.
+    pub(crate) fn takes_update(&self) -> bool {
+        let mut sending = self.sending.lock();
+        if *sending != Sending::Done {
+            *sending = Sending::Awaited;
+        }
+        *sending == Sending::Done
+    }
+
+    pub(crate) fn send_update(&self, update: Update) {
+        *self.sending.lock() = Sending::Underway;
+        self.enqueue(|outbox| outbox.update = Some(update));
+    }
+
+    pub(crate) fn dismiss(&self) {
+        self.enqueue(|outbox| outbox.is_dismissed = true);
+    }
+
+    /// Tells the agent the current heartbeat period, which it answers with a heartbeat.
+    pub(crate) fn probe(&self) {
+        self.enqueue(|outbox| outbox.probe = true);
     }
 
     pub(crate) fn grant_lease(&self, serial: u64, volumes: Vec<String>) {

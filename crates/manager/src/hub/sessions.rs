@@ -22,10 +22,10 @@ use tokio::{
     time::sleep,
 };
 
-use super::session::{Progress, Session};
+use super::session::{Progress, Sending, Session};
 use crate::{
     clock::Clock,
-    dispatch::Confirmed,
+    dispatch::{Confirmed, Link},
     liveness::{Liveness, LivenessConfig},
 };
 
@@ -49,6 +49,8 @@ pub(crate) struct Sessions {
     pub(crate) liveness_changed: Notify,
     /// Notified when [`Self::applied_by_others`] or [`Self::confirmed`] may have a new result.
     pub(crate) progressed: watch::Sender<()>,
+    /// Notified when a session can take the assignments that it lacks.
+    pub(crate) round_due: Notify,
 }
 
 impl Sessions {
@@ -62,6 +64,7 @@ impl Sessions {
             liveness: Mutex::new(Liveness::new(config, clock.steady())),
             liveness_changed: Notify::new(),
             progressed: watch::Sender::new(()),
+            round_due: Notify::new(),
         }
     }
 
@@ -108,6 +111,10 @@ impl Sessions {
         u32::try_from(self.by_node.lock().len()).unwrap_or(u32::MAX)
     }
 
+    pub(crate) fn all(&self) -> Vec<Arc<Session>> {
+        self.by_node.lock().values().cloned().collect()
+    }
+
     /// Returns the session of another live agent that uses the identity of `node`.
     ///
     /// An agent reconnects only after it has abandoned its previous session, so a session that still answers must belong to
@@ -119,13 +126,13 @@ impl Sessions {
             return None;
         }
         // Send a first probe. If the other machine has dropped the connection, it answers with a reset, which ends the session.
-        session.enqueue(|outbox| outbox.probe = true);
+        session.probe();
         tokio::select! {
             () = session.ended.cancelled() => return None,
             () = sleep(CLOSE_TIMEOUT) => {}
         }
         let heard = session.heard.notified();
-        session.enqueue(|outbox| outbox.probe = true);
+        session.probe();
         tokio::select! {
             () = session.ended.cancelled() => None,
             () = heard => Some(session.clone()),
@@ -138,10 +145,10 @@ impl Sessions {
         &self,
         node: NodeId,
         addr: Option<String>,
-        was_down: bool,
+        link: Link,
     ) -> Option<Arc<Session>> {
         let id = self.next_id.fetch_add(1, Ordering::Relaxed);
-        let session = Arc::new(Session::new(id, node, addr.clone(), was_down));
+        let session = Arc::new(Session::new(id, node, addr.clone(), link));
         let mut sessions = self.by_node.lock();
         // `stop` clears `leading` before it takes this lock, so checking the flag here ensures that no session is added after
         // `stop`.
@@ -152,6 +159,7 @@ impl Sessions {
             previous.ended.cancel();
         }
         self.update_liveness(|liveness, now| liveness.opened(node, id, addr, now));
+        self.round_due.notify_one();
         Some(session)
     }
 
@@ -174,6 +182,13 @@ impl Sessions {
                 progress.sent = generation;
             }
         });
+    }
+
+    /// Records that the connection has taken the session's last update.
+    pub(crate) fn note_sent(&self, session: &Session) {
+        if std::mem::replace(&mut *session.sending.lock(), Sending::Done) == Sending::Awaited {
+            self.round_due.notify_one();
+        }
     }
 
     /// Records that the agent has applied `generation`, and that its router still has open requests to `busy`.
@@ -330,7 +345,8 @@ mod tests {
     async fn silent(addr: Option<&str>, silence: Duration) -> (Sessions, Arc<Session>) {
         let sessions = Sessions::new(Clock::start(), LivenessConfig::default());
         sessions.start();
-        let session = sessions.open(node_id(1), addr.map(ToOwned::to_owned), false);
+        let link = Link::new(node_id(1), false, true);
+        let session = sessions.open(node_id(1), addr.map(ToOwned::to_owned), link);
         tokio::time::sleep(silence).await;
         (sessions, session.expect("the term has begun"))
     }

@@ -8,7 +8,7 @@ use super::assignments::{
     Assignments, DataPeer, ManagerPeer, NetworkAssignment, NetworkEndpoint, NetworkService,
 };
 use crate::{
-    Generation, NetworkId, ServiceId, TaskId,
+    Generation, NetworkId, NodeId, ServiceId, TaskId,
     extension::AssignmentsExtensions,
     format,
     object::{Config, ContainerAttachment, Secret, Task},
@@ -50,6 +50,22 @@ pub enum NetworkChange {
         endpoints: Vec<NetworkEndpoint>,
         endpoints_gone: Vec<Ipv4Addr>,
     },
+}
+
+/// The difference between two lists of peers. Every node lists every other one, so sending whole
+/// lists would make the failure of one node quadratic.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PeerChanges {
+    pub set: Vec<DataPeer>,
+    pub gone: Vec<NodeId>,
+}
+
+impl PeerChanges {
+    /// Both lists must be sorted by node.
+    pub fn between(old: &[DataPeer], new: &[DataPeer]) -> Self {
+        let (set, gone) = differences(old, new, |peer| peer.node);
+        Self { set, gone }
+    }
 }
 
 /// The changes do not apply to the current set. The agent must request a complete one.
@@ -98,6 +114,12 @@ impl AssignmentChanges {
         }
     }
 
+    /// Adds a change of the peers to the changes of `old`.
+    pub fn change_peers(&mut self, old: &Assignments, peers: PeerChanges) {
+        let unchanged = || without_known(old.extensions.clone(), &old.extensions);
+        self.extensions.get_or_insert_with(unchanged).peer_changes = peers;
+    }
+
     /// Returns `old` with these changes applied.
     pub fn apply(&self, old: &Assignments) -> Result<Assignments, ChangesError> {
         if old.generation != self.from {
@@ -133,6 +155,17 @@ impl AssignmentChanges {
             };
             networks.insert(network.id, network);
         }
+
+        let mut extensions = match &self.extensions {
+            Some(changed) => with_known(changed.clone(), &old.extensions),
+            None => old.extensions.clone(),
+        };
+        let mut peers = newest(&self.peers, &old.peers);
+        let PeerChanges { set, gone } = std::mem::take(&mut extensions.peer_changes);
+        if !(set.is_empty() && gone.is_empty()) {
+            peers = merged(&peers, &set, &gone, |peer| peer.node);
+        }
+
         Ok(Assignments {
             generation: self.to,
             tasks: merged(&old.tasks, &self.tasks, &self.tasks_gone, |task| task.id),
@@ -141,13 +174,10 @@ impl AssignmentChanges {
             configs: newest(&self.configs, &old.configs),
             role: self.role,
             managers: newest(&self.managers, &old.managers),
-            peers: newest(&self.peers, &old.peers),
+            peers,
             data_path_port: self.data_path_port,
             containers: newest(&self.containers, &old.containers),
-            extensions: match &self.extensions {
-                Some(changed) => with_known(changed.clone(), &old.extensions),
-                None => old.extensions.clone(),
-            },
+            extensions,
         })
     }
 }
@@ -278,7 +308,6 @@ mod tests {
 
     use super::*;
     use crate::{
-        NodeId,
         object::{AcmeChallenge, HostTls},
         wire::{RoutedService, RouterAssignment, RouterCertificate},
     };

@@ -36,6 +36,8 @@ object! {
         follows_git: bool = "FollowsGit" omitempty;
         /// The project gets automatic updates from Git or of its images.
         has_updates: bool = "AutomaticUpdates" omitempty;
+        /// The most replicas of one service that the nodes can run. It is absent if a node sets no limit.
+        max_replicas: Option<u64> = "MaxReplicas" omitempty;
         /// Whether each existing volume of the stack and its records may have files.
         volumes: Option<std::collections::BTreeMap<String, bool>> = "Volumes";
         data: Vec<DataEntry> = "Data" omitempty;

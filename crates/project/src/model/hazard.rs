@@ -28,10 +28,12 @@ pub enum Kind {
     Setting,
     /// A service no longer does something. Most such losses are found after the change.
     Lost,
+    /// A service would have more replicas than the nodes can run.
+    Replicas,
 }
 
 impl Kind {
-    const ALL: [Self; 11] = [
+    const ALL: [Self; 12] = [
         Self::Detach,
         Self::Writers,
         Self::Downgrade,
@@ -43,6 +45,7 @@ impl Kind {
         Self::Image,
         Self::Setting,
         Self::Lost,
+        Self::Replicas,
     ];
 
     /// In the order of the variants.
@@ -58,6 +61,7 @@ impl Kind {
         "image",
         "setting",
         "lost",
+        "replicas",
     ];
 
     pub fn id(self, subject: &str) -> String {

@@ -46,6 +46,8 @@ pub struct History {
     pub follows_git: bool,
     /// The project follows Git or its images.
     pub has_updates: bool,
+    /// The most replicas of one service that the nodes can run.
+    pub max_replicas: Option<u64>,
     /// The rules for the stack's objects, if it is a fork.
     pub fork: Option<Fork>,
 }

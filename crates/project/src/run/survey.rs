@@ -169,6 +169,7 @@ impl History {
             unmigrated: deployments.unmigrated,
             follows_git: deployments.follows_git,
             has_updates: deployments.has_updates,
+            max_replicas: deployments.max_replicas,
             has_holds: deployments.has_holds,
             commit: deployments.commit,
             losses: deployments.losses,

@@ -79,8 +79,11 @@ fn a_cancelled_deployment_is_reported_as_unfinished() {
     contains_all(&services(), &["app_new"]);
 
     shoal(host, "stack rm app");
+    let mut rest = host.api("GET", "/swarm/deployments?stack=app", None);
+    // This field describes the nodes, and depends on the machine's memory.
+    rest.as_object_mut().unwrap().remove("MaxReplicas");
     assert_eq!(
-        host.api("GET", "/swarm/deployments?stack=app", None),
+        rest,
         json!({"Activity": {"Name": "idle"}, "HasHolds": true, "Records": [], "Volumes": {}})
     );
 }

@@ -103,6 +103,7 @@ pub(crate) async fn list(
         unmigrated: deployments::unmigrated_volumes(&state, stack),
         follows_git,
         has_holds: migrate::is_finished(&state, stack),
+        max_replicas: Some(state.max_replicas()).filter(|count| *count < u64::MAX),
         has_updates: shoal_manager::projects::follow::is_followed(&state, stack),
     }))
 }

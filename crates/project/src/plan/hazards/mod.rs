@@ -9,6 +9,7 @@ mod directory;
 pub mod discarded;
 pub mod images;
 mod reading;
+mod replicas;
 pub mod secrets;
 pub(crate) mod servers;
 #[cfg(test)]
@@ -159,6 +160,7 @@ pub fn find(view: &View<'_>) -> Vec<Hazard> {
         hazards.extend(data::forgotten(view, new));
         hazards.extend(secrets::reverted_logins(view, new));
         hazards.extend(images::mismatch(view, old, new));
+        hazards.extend(replicas::beyond_capacity(view, old, new));
     }
     hazards.extend(view.behind.iter().map(|Behind { checkout, live }| {
         let text = format!("this checkout ({checkout}) lacks the live commit {live}, so it would revert that release. Pull or merge it first");

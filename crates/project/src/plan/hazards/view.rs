@@ -57,6 +57,8 @@ pub struct View<'a> {
     pub is_release: bool,
     /// Git has shown whether the release is behind.
     pub has_commits: bool,
+    /// The most replicas of one service that the nodes can run.
+    pub max_replicas: Option<u64>,
 }
 
 impl<'a> View<'a> {
@@ -159,6 +161,7 @@ impl<'a> View<'a> {
             obsolete,
             records: &history.records,
             losses: &history.losses,
+            max_replicas: history.max_replicas,
             storage: history.storage.clone(),
             ..Self::default()
         }

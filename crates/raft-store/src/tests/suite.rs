@@ -1,8 +1,14 @@
 use std::sync::Arc;
 
+use futures_util::stream;
 use openraft::{
     StorageError,
-    testing::log::{StoreBuilder, Suite},
+    entry::RaftEntry,
+    storage::RaftStateMachine,
+    testing::{
+        log::{StoreBuilder, Suite},
+        log_id,
+    },
 };
 use tempfile::TempDir;
 use tokio::sync::watch;
@@ -14,7 +20,7 @@ use crate::{
     feed::{Feed, FeedLimits},
     log::Log,
     machine::Machine,
-    raft::TypeConfig,
+    raft::{Entry, TypeConfig},
     snapshot::{InLog, Snapshots},
     wal::{Kernel, Wal, WalConfig},
 };
@@ -56,4 +62,18 @@ impl StoreBuilder<TypeConfig, Log, Machine, TempDir> for Builder {
 async fn the_store_passes_the_openraft_test_suite() {
     let result = Suite::test_all(Builder).await;
     result.expect("the whole suite passes");
+}
+
+/// A member that has fallen behind gets many committed entries at once.
+#[tokio::test(flavor = "multi_thread")]
+async fn every_entry_of_a_long_backlog_is_applied() {
+    for count in 1020..1030 {
+        let (_dir, _log, mut machine) = Builder.build().await.expect("a store");
+        let id = |index| log_id::<TypeConfig>(1, 1, index);
+        let entries = (1..=count).map(|index| Ok((Entry::new_blank(id(index)), None)));
+
+        machine.apply(stream::iter(entries)).await.expect("applied");
+        let (last, _) = machine.applied_state().await.expect("a state");
+        assert_eq!(last, Some(id(count)));
+    }
 }

@@ -74,6 +74,12 @@ if wants router; then
     ln -s "$work/conda/bin/caddy" "$work/conda/bin/traefik" "$work/tools/bin"
 fi
 
+if wants nomad; then
+    command -v micromamba >/dev/null || die "the nomad case takes Nomad from conda-forge: install micromamba, or choose other cases with --case"
+    micromamba create --quiet --yes --prefix "$work/nomad" --channel conda-forge nomad >&2
+    ln -s "$work/nomad/bin/nomad" "$work/tools/bin"
+fi
+
 ! wants distance || command -v btrfs >/dev/null || die "the distance case needs btrfs: run tests/run.sh --prepare"
 if wants storage || wants pauses; then
     for program in restic btrfs; do

@@ -81,6 +81,8 @@ struct Options {
     projects: cluster::projects::Options,
     #[command(flatten)]
     sweep: cluster::sweep::Options,
+    #[command(flatten)]
+    control_plane: cluster::control_plane::Options,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -395,6 +397,7 @@ async fn several_nodes(options: &Options, report: &mut Report) -> Result<()> {
         quick: options.quick,
         projects: options.projects.clone(),
         sweep: options.sweep.clone(),
+        control_plane: options.control_plane.clone(),
         tools,
     };
     cluster::measure(&plan, report).await;

@@ -151,7 +151,15 @@ const MAY_KNOW: &[(&str, &[&str])] = &[
             "shoal-types",
         ],
     ),
-    ("shoal-bench", &["shoal-network", "shoal-runtime"]),
+    (
+        "shoal-bench",
+        &[
+            "shoal-network",
+            "shoal-runtime",
+            "shoal-transport",
+            "shoal-types",
+        ],
+    ),
     ("cluster-tests", &[]),
     (
         "simulation",

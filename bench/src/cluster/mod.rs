@@ -6,6 +6,7 @@ mod agents;
 mod alert;
 mod chain;
 mod changes;
+pub(crate) mod control_plane;
 mod creates;
 mod delay_line;
 mod deploy;
@@ -112,6 +113,10 @@ pub(crate) enum Case {
     Overview,
     /// Hundreds of agents on three managers.
     Agents,
+    /// Control-plane throughput with simulated agents; see --shapes.
+    ControlPlane,
+    /// The managers' cost for 10,000 tasks, compared with Nomad's servers.
+    Nomad,
     /// The round trips of an unchanged deployment with a token.
     RoundTrips,
     /// Changes to a chain of healthy services, compared with Docker Compose.
@@ -154,6 +159,7 @@ pub(crate) struct Plan {
     pub(crate) quick: bool,
     pub(crate) projects: projects::Options,
     pub(crate) sweep: sweep::Options,
+    pub(crate) control_plane: control_plane::Options,
 }
 
 impl Plan {
@@ -301,6 +307,8 @@ async fn in_own_swarm(case: Case, plan: &Plan, side: &Side, report: &mut Report)
         Case::Deploy => deploy::measure(plan, side, report).boxed_local(),
         Case::RoundTrips => deploy::measure_round_trips(plan, side, report).boxed_local(),
         Case::Projects => projects::measure(plan, side, report).boxed_local(),
+        Case::ControlPlane => control_plane::measure(plan, side, report).boxed_local(),
+        Case::Nomad => control_plane::compare_with_nomad(plan, side, report).boxed_local(),
         Case::Chain => chain::measure(plan, side, report).boxed_local(),
         Case::Changes => changes::measure(plan, side, report).boxed_local(),
         Case::Sweep => sweep::measure(plan, side, report).boxed_local(),
@@ -406,6 +414,8 @@ async fn one_swarm(
             }
             // These cases create their own swarms.
             Case::Agents
+            | Case::ControlPlane
+            | Case::Nomad
             | Case::Creates
             | Case::Deploy
             | Case::RoundTrips

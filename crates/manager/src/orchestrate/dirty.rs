@@ -47,6 +47,12 @@ fn equal_except_placement(old: &TaskSpec, new: &TaskSpec, ignore_auth: bool) -> 
     if old == new {
         return true;
     }
+    // This runs for every old task in every pass of an update, and the copy would be most of its cost.
+    let has_other_auth = old.container.registry_auth != new.container.registry_auth;
+    if old.placement == new.placement && !(ignore_auth && has_other_auth) {
+        return false;
+    }
+
     let mut old = old.clone();
     old.placement.clone_from(&new.placement);
     if ignore_auth {

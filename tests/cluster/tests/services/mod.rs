@@ -4,6 +4,7 @@ mod gpus;
 mod grace_periods;
 mod health;
 mod lifecycle;
+mod limits;
 mod mounts;
 mod options;
 mod orchestration;

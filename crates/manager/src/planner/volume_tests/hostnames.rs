@@ -2,7 +2,6 @@
 
 use shoal_types::{
     TaskId,
-    format::FeatureLevel,
     object::project::{Hold, LeftData},
     spec::{STACK_LABEL, ServiceSpec},
 };
@@ -67,11 +66,14 @@ fn an_upgrade_restarts_no_task_and_keeps_its_name_even_through_a_rename() {
     let mut world = World::new();
     world.create(queue("shop"));
     let before = first(&world, "shop_my_queue");
-    for node in 1..=3 {
-        world.describe(node, |own| {
-            own.extensions.feature_level = FeatureLevel::CURRENT;
-        });
-    }
+    // Earlier releases stored no name in a task.
+    let mut task = Box::new((**world.state.task(&before.0).unwrap()).clone());
+    task.extensions.hostname.clear();
+    world.commit(vec![
+        Change::RemoveTask { id: task.id },
+        Change::CreateTask(task),
+    ]);
+
     world.wait(30);
     assert_eq!(first(&world, "shop_my_queue"), (before.0, String::new()));
 

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, net::Ipv4Addr, sync::Arc};
 
 use shoal_raft_store::{AddressOwner, State};
 use shoal_types::{
-    NodeId, ServiceId, TaskId, TaskState,
+    NodeCause, NodeId, ServiceId, TaskId, TaskState,
     object::{AttachmentRequest, Network, Node, NodeState, Service, Task},
     spec::EndpointMode,
     template,
@@ -23,6 +23,15 @@ pub(super) fn is_backend(state: &State, task: &Task, node: NodeId) -> bool {
 fn is_up(state: &State, task: &Task, node: NodeId) -> bool {
     let is_down = |node: &Arc<Node>| node.status.state == NodeState::Down;
     task.status.state == TaskState::Running && !state.node(&node).is_some_and(is_down)
+}
+
+/// Returns whether the cluster has given up a task whose node is down. A machine that shuts down
+/// in order stops its tasks itself, and they need their connections until then.
+fn is_given_up(state: &State, task: &Task, node: NodeId) -> bool {
+    !task.desired.wants_run()
+        && state.node(&node).is_some_and(|node| {
+            node.status.state == NodeState::Down && node.status.cause() != Some(NodeCause::ShutDown)
+        })
 }
 
 /// Returns whether a task that is not healthy yet receives the connections of other services if
@@ -69,13 +78,7 @@ pub(super) fn network_assignment(state: &State, network: &Network) -> NetworkAss
                     continue;
                 };
                 let Some(node) = task.node else { continue };
-                endpoints.push(NetworkEndpoint {
-                    addr,
-                    task: id,
-                    name: task.name(),
-                    node,
-                    hostname: hostname(state, task),
-                });
+                endpoints.push(task_endpoint(state, task, node, addr));
                 let service = state.service(&task.service);
                 if service.is_none() && !network.spec.ingress {
                     let removed = services.entry(task.service);
@@ -126,6 +129,24 @@ pub(super) fn network_assignment(state: &State, network: &Network) -> NetworkAss
         encrypted: state.encrypts_traffic() || network.spec.is_encrypted(),
         services: services.into_values().collect(),
         endpoints,
+    }
+}
+
+/// Returns the endpoint of a task. One that was given up has no names, which tells the nodes to end
+/// its flows. It keeps its route, because its container may run without a daemon, and serve the
+/// visitors of its node.
+fn task_endpoint(state: &State, task: &Task, node: NodeId, addr: Ipv4Addr) -> NetworkEndpoint {
+    let (name, hostname) = if is_given_up(state, task, node) {
+        Default::default()
+    } else {
+        (task.name(), hostname(state, task))
+    };
+    NetworkEndpoint {
+        addr,
+        task: task.id,
+        name,
+        node,
+        hostname,
     }
 }
 

@@ -2,7 +2,7 @@
 
 use shoal_raft_store::{Change, Command, State};
 use shoal_types::{
-    ConfigId, Desired, SecretId, TaskState, TaskStatus, Timestamp, Version,
+    ConfigId, Desired, NodeCause, SecretId, TaskState, TaskStatus, Timestamp, Version,
     object::{Config, File, NetworkAttachment, NodeState, NodeStatus, Secret},
     spec::{EndpointMode, FileReference, NetworkAttachmentSpec, ServiceMode},
     wire::NetworkService,
@@ -196,4 +196,41 @@ fn tasks_of_a_node_that_is_down_take_no_connections() {
     };
     apply(&mut state, Change::SetNodeStatus { id: node, status });
     assert!(!serves(&state));
+}
+
+#[test]
+fn a_task_on_a_node_that_is_down_loses_its_name_once_it_is_told_to_stop() {
+    let mut state = state();
+    let (network, node) = (testing::network_id(3), testing::node_id(1));
+    let mut task = state.task(&testing::task_id(1)).unwrap().as_ref().clone();
+    task.id = testing::task_id(7);
+    task.attachments = vec![NetworkAttachment {
+        network,
+        addr: [10, 0, 2, 5].into(),
+        aliases: Vec::new(),
+    }];
+    let id = task.id;
+    apply(&mut state, Change::CreateTask(Box::new(task)));
+    let has_name_after = |state: &mut State, change| {
+        apply(state, change);
+        let assignment = network_assignment(state, state.network(&network).unwrap());
+        !assignment.endpoints[0].name.is_empty()
+    };
+    let down = |cause: NodeCause| {
+        let status = NodeStatus {
+            state: NodeState::Down,
+            message: cause.message().into(),
+            ..testing::node(1).status
+        };
+        Change::SetNodeStatus { id: node, status }
+    };
+
+    let outage = down(NodeCause::HeartbeatFailure);
+    assert!(has_name_after(&mut state, outage), "the task is kept");
+    let desired = Desired::Shutdown;
+    assert!(!has_name_after(
+        &mut state,
+        Change::SetTaskDesired { id, desired }
+    ));
+    assert!(has_name_after(&mut state, down(NodeCause::ShutDown)));
 }

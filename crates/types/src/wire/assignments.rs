@@ -109,7 +109,8 @@ pub struct PublishedPort {
 pub struct NetworkEndpoint {
     pub addr: Ipv4Addr,
     pub task: TaskId,
-    /// The container's name, which resolves to `addr`.
+    /// The container's name, which resolves to `addr`. It is empty if the node is down and the
+    /// leader has given the task up. The other nodes then end the task's flows.
     pub name: String,
     pub node: NodeId,
     /// The hostname from the service's spec, which also resolves to `addr`; empty if the spec has none. For a

@@ -199,6 +199,8 @@ pub(super) fn states(vips: Vec<Vip>) -> Vec<NetworkState> {
                 .filter(|(_, node)| *node != here)
                 .map(|(addr, node)| (*addr, NODES[*node].into()))
                 .collect(),
+            owners: Default::default(),
+            stranded: BTreeSet::new(),
             silent: BTreeSet::new(),
             keys: None,
             behind_nat: BTreeSet::new(),

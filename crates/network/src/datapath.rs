@@ -40,9 +40,13 @@ enum Message {
 /// The maximum length of [`Datapath::private_subnets`], which the managers replicate.
 const MAX_PRIVATE_SUBNETS: usize = 64;
 
-/// Waits for a message, and watches for reloads of firewalld meanwhile.
+/// Waits for a message. Meanwhile, it watches for reloads of firewalld, and repeats prompts.
 fn next_message(queue: &mpsc::Receiver<Message>, state: &mut State) -> Option<Message> {
-    while let Some(at) = state.host.poll_firewalld() {
+    let mut work = || {
+        let due = [state.host.poll_firewalld(), state.repeat_prompts()];
+        due.into_iter().flatten().min()
+    };
+    while let Some(at) = work() {
         match queue.recv_timeout(at.saturating_duration_since(Instant::now())) {
             Err(mpsc::RecvTimeoutError::Timeout) => {}
             result => return result.ok(),

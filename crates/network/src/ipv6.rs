@@ -84,6 +84,17 @@ impl Addresses<'_> {
         }
     }
 
+    /// The inverse of [`Self::of`].
+    pub(crate) fn v4_of(self, addr: Ipv6Addr) -> Option<Ipv4Addr> {
+        match self {
+            Self::Following(prefix) => {
+                let [.., a, b, c, d] = addr.octets();
+                Some(Ipv4Addr::new(a, b, c, d)).filter(|v4| prefix.addr(*v4) == addr)
+            }
+            Self::Own(own) => own.v4_of(addr),
+        }
+    }
+
     /// Returns the IPv6 gateway of the network with this IPv4 gateway.
     pub(crate) fn gateway(self, gateway: Ipv4Addr) -> Ipv6Addr {
         match self {

@@ -24,6 +24,7 @@
 //! - A container on another node is reached by a route to that node. VXLAN learning and flooding are off.
 //! - A connection to a VIP or a published port keeps its client's address, regardless of the nodes that it passes through.
 //!   The exception is an IPv6 client of a network without IPv6, which is relayed by the [`proxy`] process.
+//! - In a routed network, no flow stays tied to a container that has ended ([`flows`]).
 //! - The kernel is compared with the desired set, and existing state is adopted after a restart. Traffic never depends on a
 //!   running daemon.
 //! - Every object in the host's namespace has the instance in its name, or is in the instance's interface group.
@@ -37,6 +38,7 @@ mod encrypted;
 mod endpoint;
 mod error;
 mod fence;
+mod flows;
 mod hash;
 mod host;
 mod inbound;

@@ -10,7 +10,7 @@ use std::{
 use serde::{Deserialize, Serialize};
 pub use shoal_types::spec::Protocol;
 use shoal_types::{
-    TunnelKey,
+    TaskId, TunnelKey,
     spec::{InterfaceSysctl, Ipv4Net, Lan},
 };
 
@@ -276,6 +276,13 @@ pub struct Overlay {
     pub peers: BTreeSet<IpAddr>,
     /// Maps each of the network's remote addresses to the peer that has it.
     pub remote: BTreeMap<Ipv4Addr, IpAddr>,
+    /// Identifies the container that has each address, on all nodes. The IDs are only compared: the
+    /// flows of an address end when it loses or changes its owner. The address can stay in
+    /// `remote`, so that a replaced container that still runs can open new connections.
+    pub owners: BTreeMap<Ipv4Addr, TaskId>,
+    /// The containers whose node is in an outage. They keep their connections, because the node may
+    /// return. Their datagrams go to the VIP's current backends.
+    pub stranded: BTreeSet<Ipv4Addr>,
     /// The peers that are not replying, as reported by [`Datapath::silent_nodes`](crate::Datapath::silent_nodes). An
     /// unanswered connection to such a peer is treated as new at its next packet, so it goes to one of the VIP's current
     /// backends.

@@ -7,6 +7,7 @@ mod bridge_lifecycle;
 mod common;
 mod connect;
 mod firewall;
+mod flows;
 mod host_access;
 mod ipv6;
 mod names;

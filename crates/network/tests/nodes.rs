@@ -309,7 +309,7 @@ fn existing_containers_reach_nodes_that_join_later() {
 }
 
 #[test]
-fn connections_fail_over_when_a_node_is_lost() {
+fn connections_fail_over_when_a_node_is_removed() {
     flow_moves_when(|overlay, node| {
         overlay.peers.remove(&node);
     });
@@ -344,6 +344,7 @@ fn flow_moves_when(more: fn(&mut Overlay, IpAddr)) {
         );
         let overlay = state.overlay.as_mut().unwrap();
         let lost = overlay.remote.remove(&ip("10.0.1.12")).unwrap();
+        overlay.owners.remove(&ip("10.0.1.12"));
         more(overlay, lost);
         apply(&datapaths[0], &[state]).await;
         assert_eq!(flow.ask().as_deref(), Some("near"));

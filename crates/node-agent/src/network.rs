@@ -4,6 +4,7 @@ mod endpoints;
 mod name_cache;
 mod names;
 mod nodes;
+mod owners;
 pub(crate) mod per_node;
 mod ports;
 #[cfg(test)]

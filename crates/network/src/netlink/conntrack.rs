@@ -1,5 +1,7 @@
 //! Deletes connection tracking entries (`linux/netfilter/nfnetlink_conntrack.h`).
 
+pub(super) mod flows;
+
 use std::{
     borrow::Cow,
     collections::BTreeSet,
@@ -168,13 +170,25 @@ impl Socket {
 
 /// Adds the deletion of a dumped connection to `batch`.
 fn forget(batch: &mut Batch, label: impl Into<Cow<'static, str>>, connection: &Received) {
+    request_about(batch, label, DELETE, NLM_F_ACK, connection);
+}
+
+/// Starts a request that names a dumped connection.
+fn request_about<'a>(
+    batch: &'a mut Batch,
+    label: impl Into<Cow<'static, str>>,
+    kind: u16,
+    flags: u16,
+    connection: &Received,
+) -> &'a mut Batch {
     let version = connection.payload.first().copied().unwrap_or(0);
-    let message = batch.message(label, DELETE, NLM_F_ACK, &nft::family(version, 0));
+    let message = batch.message(label, kind, flags, &nft::family(version, 0));
     for kind in [CTA_TUPLE_ORIG, CTA_ZONE, CTA_ID] {
         if let Some(value) = connection.attrs(FIXED).get(kind) {
             message.attr(kind, value);
         }
     }
+    message
 }
 
 /// Adds a request for the IP version of `addrs`. If there is only one address, it selects the connections served by

@@ -34,7 +34,10 @@ use nix::{
     },
 };
 
-pub(crate) use conntrack::Connections;
+pub(crate) use conntrack::{
+    Connections,
+    flows::{Flow, Phase, Selection, Tuple},
+};
 pub use ip::Net;
 pub(crate) use ip::{header_bytes, octets, parse};
 pub(crate) use listeners::Listener;

@@ -1,6 +1,6 @@
 //! A routed network on this node: its namespace, interfaces, routes and nftables table.
 
-pub(crate) mod departed;
+mod end_flows;
 mod plan;
 mod ruleset;
 pub(crate) mod veth;
@@ -17,12 +17,11 @@ use std::{
 use self::ruleset::{Desired, Ruleset};
 use crate::{
     config::{NetworkConfig, Slot},
+    flows::{Departed, Repeats},
     host::NearEnd,
     model::{NetworkState, Overlay},
     mtu::Mtu,
-    netlink::{
-        ALREADY_DELETED, Batch, Connections, KernelError, KernelWork, Plan, Routing, Socket,
-    },
+    netlink::{ALREADY_DELETED, Batch, KernelError, KernelWork, Plan, Routing, Socket},
     overlay::{self, PeerRoutes},
     reach::{Prober, Reach},
     sys,
@@ -63,6 +62,12 @@ const IPV6_SYSCTLS: [&str; 2] = [
 const MESH_SYSCTLS: [(&str, &str); 2] =
     [("ipv4/fwmark_reflect", "1"), ("ipv6/fwmark_reflect", "1")];
 
+/// By default, the kernel forgets a half-closed connection after a minute of silence, and the late
+/// answer is then not translated. This is the timeout of an open connection, five days. A full
+/// table still drops half-closed connections first.
+const CONNTRACK_SYSCTLS: [(&str, &str); 1] =
+    [("netfilter/nf_conntrack_tcp_timeout_close_wait", "432000")];
+
 /// The host state that a network depends on.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct HostContext<'a> {
@@ -90,11 +95,17 @@ pub(crate) struct Network {
     pub(crate) state: Option<Arc<NetworkState>>,
     /// Whether the links, addresses, routes and sysctls are known to match the kernel.
     base_is_known: bool,
+    /// Whether the namespace has flows from an earlier daemon that have not been examined.
+    is_adopted: bool,
+    /// The containers whose flows have not been ended yet.
+    departed: Departed,
+    repeats: Repeats,
 }
 
 impl Network {
     /// Opens the namespace pinned at `pin`, or creates and pins one.
     pub(crate) fn open(pin: &Path) -> io::Result<Self> {
+        let is_adopted = pin.exists();
         let namespace = sys::pinned_or_new(pin)?;
         let (route, nft) = sys::in_namespace(namespace.as_fd(), || {
             set_sysctls(&SYSCTLS)?;
@@ -110,6 +121,9 @@ impl Network {
             prober: None,
             state: None,
             base_is_known: false,
+            is_adopted,
+            departed: Departed::default(),
+            repeats: Repeats::default(),
         })
     }
 
@@ -171,19 +185,6 @@ impl Network {
     /// Discards the cached links, addresses and routes, so that the next apply compares them with the kernel.
     pub(crate) fn forget_base(&mut self) {
         self.base_is_known = false;
-    }
-
-    /// Deletes the conntrack entries of containers that were removed or are unreachable.
-    pub(crate) fn forget_connections_to(
-        &mut self,
-        addrs: &[Ipv4Addr],
-        which: Connections,
-    ) -> Result<(), KernelError> {
-        let addresses = self.state.as_ref().and_then(|state| state.v6());
-        let of = |addr: &Ipv4Addr| Some(addresses?.of(*addr)?.into());
-        let v4 = addrs.iter().map(|addr| (*addr).into());
-        let both: Vec<IpAddr> = v4.chain(addrs.iter().filter_map(of)).collect();
-        self.ruleset.socket.forget_connections_to(&both, which)
     }
 
     /// Forgets outgoing connections whose source was translated to an uplink address that no longer exists.
@@ -249,9 +250,7 @@ impl Network {
         if let Some(old) = old.filter(|_| self.base_is_known) {
             return self.update_peer_routes(&old, state, context.mtu);
         }
-        sys::in_namespace(self.namespace.as_fd(), || set_sysctls(&sysctls(state)))
-            .and_then(|result| result)
-            .map_err(|error| KernelError::new("sysctls", &error))?;
+        self.set_sysctls(&sysctls(state))?;
         let routing = self.routing()?;
         let batch = self.plan_base(context, state, &routing)?.batch;
         self.route.apply_ignoring(batch, ALREADY_DELETED)?;
@@ -260,6 +259,12 @@ impl Network {
         }
         self.base_is_known = true;
         Ok(())
+    }
+
+    fn set_sysctls(&self, sysctls: &[(&str, &str)]) -> Result<(), KernelError> {
+        sys::in_namespace(self.namespace.as_fd(), || set_sysctls(sysctls))
+            .and_then(|result| result)
+            .map_err(|error| KernelError::new("sysctls", &error))
     }
 
     /// Sends only the changes to peers and remote containers. The rest of the kernel state must be known.
@@ -286,6 +291,10 @@ impl Network {
     ) -> Result<(), KernelError> {
         let wanted = self.wanted_table(config, state, ports);
         self.ruleset.apply(wanted)?;
+        if self.state.is_none() {
+            // These sysctls may not exist until a table has made the kernel load their module.
+            self.set_sysctls(&CONNTRACK_SYSCTLS)?;
+        }
         self.state = Some(state.clone());
         Ok(())
     }
@@ -343,14 +352,15 @@ fn sysctls(state: &NetworkState) -> Vec<(&'static str, &'static str)> {
     let mesh = MESH_SYSCTLS.into_iter().filter(|_| state.is_mesh());
     let disabled = if state.ipv6 { "0" } else { "1" };
     let ipv6 = IPV6_SYSCTLS.map(|name| (name, disabled));
-    SYSCTLS.into_iter().chain(ipv6).chain(mesh).collect()
+    let always = SYSCTLS.into_iter().chain(CONNTRACK_SYSCTLS);
+    always.chain(ipv6).chain(mesh).collect()
 }
 
-/// Writes sysctls in the calling thread's namespace. IPv6 sysctls are skipped if the kernel has no IPv6.
+/// Writes sysctls in the calling thread's namespace. Those of a missing kernel module are skipped.
 fn set_sysctls(sysctls: &[(&str, &str)]) -> io::Result<()> {
     for (name, value) in sysctls {
         match sys::set_sysctl(name, value) {
-            Err(error) if name.starts_with("ipv6") && error.kind() == io::ErrorKind::NotFound => {}
+            Err(error) if !name.starts_with("ipv4") && error.kind() == io::ErrorKind::NotFound => {}
             result => result?,
         }
     }

@@ -156,6 +156,13 @@ pub(crate) fn is_in_use(link: &Link) -> bool {
     link.up && link.name.starts_with(INTERFACE_PREFIX)
 }
 
+/// Returns the address of the attached container that the interface leads to.
+pub(crate) fn container_of(link: &Link) -> Option<Ipv4Addr> {
+    let digits = link.name.strip_prefix(INTERFACE_PREFIX)?;
+    let addr = u32::from_str_radix(digits, 16).ok()?;
+    is_in_use(link).then(|| addr.into())
+}
+
 /// Returns the name of the network's end of the veth pair for this container address.
 pub(crate) fn interface_name(addr: Ipv4Addr) -> String {
     format!("{INTERFACE_PREFIX}{:08x}", u32::from(addr))

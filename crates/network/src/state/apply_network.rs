@@ -1,15 +1,16 @@
 //! Applies the desired state of one network.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Instant};
 
 use super::{State, ports::Ports, underlay};
 use crate::{
     error::ApplyError,
+    flows::has_lost_node,
     host::NearEnd,
     model::NetworkState,
-    netlink::{Connections, KernelError},
+    netlink::KernelError,
     overlay,
-    routed::{HostContext, Network, departed::Departed},
+    routed::{HostContext, Network},
     shared_host::{self, Underlay},
     tables::Content,
 };
@@ -39,7 +40,7 @@ impl State {
             .clone()
             .filter(|last| last == state)
             .unwrap_or_else(|| state.clone());
-        let departed = last.map_or_else(Departed::default, |last| Departed::between(&last, state));
+        let has_lost_node = last.is_some_and(|last| has_lost_node(&last, state));
         let was_known = self.networks[id].uplink_is_known(state);
         self.apply_uplink(id, state)?;
         self.apply_tunnel(id, state)?;
@@ -51,17 +52,20 @@ impl State {
             mtu: &self.mtu,
         };
         let network = self.networks.get_mut(id).expect("inserted above");
-        if !departed.lost.is_empty() {
+        network
+            .note_departures(state)
+            .map_err(failed("list the attached containers"))?;
+        if has_lost_node {
             // Update the rules while the routes to the lost backends still exist and silently drop packets. A client's retry
             // then reaches another backend, instead of failing with "no route to host".
             network
                 .apply_table(&self.config, state, &ports.network)
                 .map_err(failed("update the nftables rules"))?;
-            let forgotten = network.forget_connections_to(&departed.lost, Connections::All);
+            let ended = network.end_flows(&self.config);
             errors.extend(
-                forgotten
+                ended
                     .err()
-                    .map(failed("delete stale conntrack entries")),
+                    .map(failed("end the flows of departed containers")),
             );
             // The nftables state is now known, but the routes must be read again.
             network.forget_base();
@@ -74,17 +78,12 @@ impl State {
             .map_err(failed("update the nftables rules"))?;
         let previous = self.states.insert(id.to_owned(), state.clone());
         // The network is now set up. Failures after this point are reported, but the network's ports stay published.
-        for (addrs, which) in [
-            (departed.ended, Connections::All),
-            (departed.silent, Connections::Unanswered),
-        ] {
-            let forgotten = network.forget_connections_to(&addrs, which);
-            errors.extend(
-                forgotten
-                    .err()
-                    .map(failed("delete stale conntrack entries")),
-            );
-        }
+        let ended = network.end_flows(&self.config);
+        errors.extend(
+            ended
+                .err()
+                .map(failed("end the flows of departed containers")),
+        );
         if !was_known {
             let uplink = self.networks[id].uplink();
             let settled = uplink.map_or(Ok(()), |slot| self.host.settle_uplink(slot));
@@ -105,6 +104,17 @@ impl State {
             self.add_derived_ipv6(id);
         }
         Ok(ports)
+    }
+
+    /// Repeats the prompts for resets that are due, and returns when the next ones are.
+    pub(crate) fn repeat_prompts(&mut self) -> Option<Instant> {
+        for (id, network) in &mut self.networks {
+            if let Err(error) = network.repeat_prompts(&self.config) {
+                tracing::warn!(network.id = id, %error, "failed to reset the connections of ended containers");
+            }
+        }
+        let networks = self.networks.values();
+        networks.filter_map(Network::prompts_due_at).min()
     }
 
     /// Creates the namespace that carries traffic between nodes, so that the tunnels are created there.

@@ -233,7 +233,7 @@ impl State {
             by(&mut batch, link.index);
             network.route.apply_ignoring(batch, &[Errno::ENODEV])?;
         }
-        network.forget_connections_to(&[addr], Connections::All)
+        network.end_flows_to(&self.config, addr)
     }
 
     /// Deletes the interface of an attached container, if the network is a LAN.

@@ -1,6 +1,7 @@
 //! The contents of Shoal's `nf_tables` tables, as data. This module is pure and makes no kernel calls.
 
 pub(crate) mod bridge;
+pub(crate) mod closing;
 pub(crate) mod host;
 pub(crate) mod network;
 pub(crate) mod slots;

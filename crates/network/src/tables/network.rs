@@ -25,7 +25,7 @@ use std::{
     net::{IpAddr, Ipv4Addr, Ipv6Addr},
 };
 
-use super::{Content, address, address6, join, number, port, protocol, slots::Slots};
+use super::{Content, address, address6, closing, join, number, port, protocol, slots::Slots};
 use crate::{
     endpoint::INTERFACE_PREFIX,
     ipv6::{Addresses, Prefix},
@@ -45,12 +45,13 @@ pub(crate) const UPLINK: &str = "uplink";
 const COUNTS_AT_FIRST: u32 = 8;
 
 /// Before connection tracking.
-const RAW: i32 = -300;
+pub(super) const RAW: i32 = -300;
 /// After it, and before addresses are translated.
-const MANGLE: i32 = -150;
+pub(super) const MANGLE: i32 = -150;
 const DSTNAT: i32 = -100;
 const SRCNAT: i32 = 100;
-const TCP: u8 = 6;
+pub(super) const TCP: u8 = 6;
+const UDP: u8 = 17;
 
 /// A port on the uplink address, and its target.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -142,6 +143,7 @@ pub(crate) fn table(layout: &Layout, counts: &BTreeSet<u32>) -> Table {
         map("svc6", &[Address6], &[Mark]),
         map("be6", &[Address6, Mark], &[Address6]),
         Set::new("self6", &[Address6, Address6], Data::None),
+        closing::set(),
     ];
     let reject = vec![
         vec![Expr::ProtocolIs(TCP), Expr::RejectTcp],
@@ -152,6 +154,7 @@ pub(crate) fn table(layout: &Layout, counts: &BTreeSet<u32>) -> Table {
         Chain::nat("post", Hook::Postrouting, SRCNAT, postrouting(layout)),
         Chain::regular("none", reject),
     ];
+    chains.extend(closing::chains());
     for count in counts {
         chains.extend(chains_for(*count));
     }
@@ -350,6 +353,9 @@ fn prerouting(layout: &Layout) -> Vec<Vec<Expr>> {
         let to_container = [Expr::Map(direct), to];
         rules.push([&from_host[..], &pick("svcp", "pickp")].concat());
         rules.push([&from_host[..], &to_container].concat());
+        // A datagram that found no backend must not be tracked. Each further one would renew the
+        // entry, and the flow would stay untranslated after a backend has started.
+        rules.push([&from_host[..3], &[Expr::ProtocolIs(UDP), Expr::RejectPort]].concat());
     };
     if let Some((addr, v6)) = layout.uplink {
         from_host(Expr::IsV4, addr.into(), "direct", Expr::Dnat);

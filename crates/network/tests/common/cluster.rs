@@ -9,6 +9,7 @@ use std::{
 };
 
 use shoal_network::{Datapath, NetworkConfig, NetworkState, Overlay};
+use shoal_types::TaskId;
 use tokio::runtime::Runtime;
 
 use super::{Container, apart, ip, network, sh, texts};
@@ -86,6 +87,11 @@ impl Cluster {
     pub(crate) fn overlay(&self, vni: u32, here: usize, places: &[(&str, usize)]) -> Overlay {
         let addr = |host: usize| self.hosts[host].addr;
         let elsewhere = places.iter().filter(|(_, host)| *host != here);
+        // An address that moves to another host belongs to another container.
+        let owner = |(a, host): &(&str, usize)| {
+            let random = [u8::try_from(*host).unwrap(); 17];
+            (ip(a), TaskId::from_random(random))
+        };
         Overlay {
             vni,
             port: PORT,
@@ -97,6 +103,8 @@ impl Cluster {
             remote: elsewhere
                 .map(|(a, host)| (ip(a), addr(*host).into()))
                 .collect(),
+            owners: places.iter().map(owner).collect(),
+            stranded: BTreeSet::new(),
             silent: BTreeSet::new(),
             keys: None,
             behind_nat: BTreeSet::new(),

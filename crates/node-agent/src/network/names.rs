@@ -56,7 +56,8 @@ pub(super) fn names(network: &NetworkAssignment, serving: &Serving) -> Names {
     let mut hosts: BTreeMap<(&str, Arc<str>), Vec<Ipv4Addr>> = BTreeMap::new();
     let mut replicas: BTreeMap<&str, Slots> = BTreeMap::new();
     for endpoint in &network.endpoints {
-        if serving.gone.contains(&endpoint.addr) {
+        // The leader removes the name of a task that it has given up.
+        if endpoint.name.is_empty() || serving.gone.contains(&endpoint.addr) {
             continue;
         }
         // Programs advertise their hostname, which is the container's short id unless the service sets one.

@@ -13,6 +13,8 @@ use shoal_types::{
     wire::{Assignments, NetworkAssignment},
 };
 
+use super::owners::{Outage, Owners};
+
 /// The routes from this node's networks to those of other nodes.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Nodes {
@@ -160,6 +162,7 @@ impl Nodes {
             .chain(living)
             .filter_map(|(node, key)| Some((at(node)?, *key)))
             .filter(|(addr, _)| *addr != local);
+        let Owners { owners, stranded } = Owners::of(network, |node| self.outage(node));
         Some(Overlay {
             vni: network.vni,
             port,
@@ -168,9 +171,22 @@ impl Nodes {
             remote: remote
                 .filter_map(|e| Some((e.addr, at(&e.node)?)))
                 .collect(),
+            owners,
+            stranded,
             silent: self.silent.clone(),
             keys: network.encrypted.then(|| keys.collect()),
             behind_nat: self.behind_nat.clone(),
+        })
+    }
+
+    fn outage(&self, node: NodeId) -> Option<Outage> {
+        self.down.contains(&node).then(|| {
+            let addr = self.peers.get(&node);
+            if addr.is_some_and(|addr| self.silent.contains(addr)) {
+                Outage::Machine
+            } else {
+                Outage::Daemon
+            }
         })
     }
 

@@ -101,6 +101,8 @@ fn endpoints_on_other_nodes_are_reached_at_those() {
         local: [192, 0, 2, 3].into(),
         peers: [there].into(),
         remote: [(B, there)].into(),
+        owners: [A, B, lost].map(|addr| (addr, endpoint.task)).into(),
+        stranded: BTreeSet::new(),
         silent: BTreeSet::new(),
         keys: None,
         behind_nat: BTreeSet::new(),

@@ -11,6 +11,7 @@ pub(crate) mod reg {
     pub(crate) const R0: u32 = 8;
     pub(crate) const R1: u32 = 9;
     pub(crate) const R2: u32 = 10;
+    pub(crate) const R3: u32 = 11;
     /// The first register after an IPv6 address in `R0`.
     pub(crate) const R4: u32 = 12;
     pub(crate) const R5: u32 = 13;
@@ -46,6 +47,7 @@ const NEW: u16 = 1 << 3;
 const IP_CT_DIR_ORIGINAL: u8 = 0;
 const IP_CT_DIR_REPLY: u8 = 1;
 const NTOH: u32 = 0;
+const TCP_FIN: u8 = 0x01;
 const TCP_ACK: u8 = 0x10;
 /// The connection's destination was translated (`IPS_DST_NAT`).
 const IPS_DST_NAT: u32 = 1 << 5;
@@ -60,6 +62,7 @@ pub(super) const EQUAL: u32 = 0;
 pub(super) const UNEQUAL: u32 = 1;
 const NFT_PAYLOAD_CSUM_INET: u32 = 1;
 const NFT_SOCKET_TRANSPARENT: u32 = 0;
+const NFT_DYNSET_OP_ADD: u32 = 0;
 const NFT_LOOKUP_F_INV: u32 = 1;
 const NFT_REJECT_TCP_RST: u32 = 1;
 /// An ICMP or ICMPv6 error, depending on the packet.
@@ -90,6 +93,7 @@ pub(crate) enum Expr {
     /// Sets the packet's mark from a register. The mark is cleared when the packet leaves the namespace.
     SetMark(u32),
     Mark(u32),
+    MarkIs(u32),
     /// Clears the packet's mark.
     Unmark,
     /// Loads the last four bytes of the source MAC address, as a number.
@@ -101,6 +105,9 @@ pub(crate) enum Expr {
     /// Sets the connection's mark from a register.
     SetConnectionMark(u32),
     ConnectionMark(u32),
+    ConnectionMarkIs(u32),
+    /// Exempts the packet from connection tracking, and therefore from address translation.
+    Untrack,
     /// Sets the 16-bit conntrack zone for the original direction only. It must run before connection tracking.
     SetOriginalZone(u32),
     /// A random number below `modulus`.
@@ -117,6 +124,8 @@ pub(crate) enum Expr {
     /// Matches if the key that starts at `R0` is in the set.
     In(&'static str),
     NotIn(&'static str),
+    /// Adds the key that starts at `R0` to a dynamic set, for this number of milliseconds.
+    AddTo(&'static str, u64),
     /// The interface's name starts with this.
     FromPrefix(String),
     ToPrefix(String),
@@ -137,6 +146,9 @@ pub(crate) enum Expr {
     PortIs(PortField, u16),
     /// Matches a TCP packet with the flag ACK, which the first packet of a connection lacks.
     HasAck,
+    HasFin,
+    /// Loads the incoming interface's index, both TCP ports and the sequence number, from `R0` on.
+    Segment,
     /// Rewrites a port of a TCP or UDP packet, without connection tracking.
     SetPort {
         field: PortField,
@@ -208,6 +220,10 @@ impl Expr {
                 b.attr_be32(2, META_MARK).attr_be32(3, *from);
             }),
             Self::Mark(to) => meta(batch, META_MARK, *to),
+            Self::MarkIs(mark) => {
+                meta(batch, META_MARK, reg::R0);
+                equals(batch, &mark.to_ne_bytes());
+            }
             Self::Unmark => {
                 immediate(batch, &[0; 4]);
                 Self::SetMark(reg::R0).encode(batch);
@@ -224,6 +240,11 @@ impl Expr {
             Self::ConnectionMark(to) => expr(batch, "ct", |b| {
                 b.attr_be32(1, *to).attr_be32(2, CT_MARK);
             }),
+            Self::ConnectionMarkIs(mark) => {
+                ct(batch, CT_MARK);
+                equals(batch, &mark.to_ne_bytes());
+            }
+            Self::Untrack => expr(batch, "notrack", |_| {}),
             Self::SetOriginalZone(from) => expr(batch, "ct", |b| {
                 b.attr_be32(2, CT_ZONE)
                     .attr(3, &[IP_CT_DIR_ORIGINAL])
@@ -238,6 +259,12 @@ impl Expr {
                 b.attr_str(1, set)
                     .attr_be32(2, reg::R0)
                     .attr_be32(5, NFT_LOOKUP_F_INV);
+            }),
+            Self::AddTo(set, millis) => expr(batch, "dynset", |b| {
+                b.attr_str(1, set)
+                    .attr_be32(3, NFT_DYNSET_OP_ADD)
+                    .attr_be32(4, reg::R0)
+                    .attr(6, &millis.to_be_bytes());
             }),
             Self::FromPrefix(name) => interface(batch, META_IIFNAME, name.as_bytes()),
             Self::FromGroup(group) => {
@@ -264,10 +291,13 @@ impl Expr {
                 payload(batch, reg::R0, TRANSPORT_HEADER, *field as u32, 2);
                 equals(batch, &port.to_be_bytes());
             }
-            Self::HasAck => {
-                payload(batch, reg::R0, TRANSPORT_HEADER, 13, 1);
-                mask(batch, &[TCP_ACK]);
-                equals(batch, &[TCP_ACK]);
+            Self::HasAck => has_tcp_flag(batch, TCP_ACK),
+            Self::HasFin => has_tcp_flag(batch, TCP_FIN),
+            Self::Segment => {
+                meta(batch, META_IIF, reg::R0);
+                payload(batch, reg::R1, TRANSPORT_HEADER, 0, 2);
+                payload(batch, reg::R2, TRANSPORT_HEADER, 2, 2);
+                payload(batch, reg::R3, TRANSPORT_HEADER, 4, 4);
             }
             Self::SetPort { field, to, is_tcp } => {
                 immediate(batch, &to.to_be_bytes());
@@ -447,6 +477,12 @@ fn has_bit(batch: &mut Batch, key: u32, bits: u32) {
     ct(batch, key);
     mask(batch, &bits.to_ne_bytes());
     compare(batch, UNEQUAL, &[0; 4]);
+}
+
+fn has_tcp_flag(batch: &mut Batch, flag: u8) {
+    payload(batch, reg::R0, TRANSPORT_HEADER, 13, 1);
+    mask(batch, &[flag]);
+    equals(batch, &[flag]);
 }
 
 /// Copies a port of the connection to the packet's destination port.

@@ -49,6 +49,7 @@ pub(super) const GETGEN: u16 = message(16);
 const NFT_TABLE_F_OWNER: u32 = 0x2;
 const NFT_SET_MAP: u32 = 0x8;
 const NFT_SET_TIMEOUT: u32 = 0x10;
+const NFT_SET_EVAL: u32 = 0x20;
 /// Key type of a map's data when it holds verdicts (`NFT_DATA_VERDICT`).
 const NFT_DATA_VERDICT: u32 = 0xffff_ff00;
 /// Elements per message: an attribute holds 64 KiB, an element of ours at most 96 bytes.
@@ -135,6 +136,8 @@ pub(crate) enum Data {
     None,
     /// A set whose elements have a timeout.
     Expiring,
+    /// Like `Expiring`, but rules add the elements. The kernel limits it to 65,535.
+    Dynamic,
     Fields(&'static [Field]),
     /// A verdict map: goes to a chain.
     Chain,
@@ -338,6 +341,7 @@ impl<'a> Transaction<'a> {
         let flags = match set.data {
             Data::None => 0,
             Data::Expiring => NFT_SET_TIMEOUT,
+            Data::Dynamic => NFT_SET_TIMEOUT | NFT_SET_EVAL,
             Data::Fields(_) | Data::Chain => NFT_SET_MAP,
         };
         let batch = self
@@ -347,7 +351,7 @@ impl<'a> Transaction<'a> {
             .attr_be32(4, key_type)
             .attr_be32(5, key_length);
         match set.data {
-            Data::None | Data::Expiring => {}
+            Data::None | Data::Expiring | Data::Dynamic => {}
             Data::Chain => {
                 batch.attr_be32(6, NFT_DATA_VERDICT);
             }

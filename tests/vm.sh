@@ -174,7 +174,9 @@ if [ -n "$tests" ]; then
     echo "${tests//,/ }" >"$job/tests"
     # The machine has neither Docker nor a compiler.
     install -D -m 755 "$(command -v docker)" "$job/tools/docker"
-    cc -static -O1 -o "$job/tools/reach" tests/cluster/programs/reach.c
+    for program in flows reach; do
+        cc -static -O1 -o "$job/tools/$program" "tests/cluster/programs/$program.c"
+    done
 fi
 [ -z "$only" ] || echo "${only//,/ }" >"$job/only"
 OUT=$job/package DPKG_DEB_COMPRESSOR_TYPE=none RESTIC=$(command -v restic) deploy/package.sh --binary "$job/debug/shoal" >/dev/null

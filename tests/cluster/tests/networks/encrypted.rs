@@ -8,6 +8,8 @@ use cluster_tests::{
     wait_for,
 };
 
+use super::flows::table::{self, Event};
+
 const SUBNET: &str = "10.77.0.";
 
 fn create(host: &Host) {
@@ -66,6 +68,12 @@ fn all_meet(host: &Host, tasks: &[TaskLine]) {
         let all = format!("answers by all on {}", from.node);
         wait_for(&all, answers, |names| names.len() == tasks.len());
     }
+}
+
+#[test]
+#[ignore = "needs a kernel with WireGuard"]
+fn with_wireguard_flows_follow_their_tasks() {
+    table::check(&Event::ALL, true);
 }
 
 #[test]

@@ -6,6 +6,8 @@ mod bridges;
 mod dns;
 mod dns_slow;
 mod encrypted;
+mod flows;
+mod flows_slow;
 mod lan;
 mod lan_programs;
 mod mesh;

@@ -171,7 +171,14 @@ fn first_step(view: &View) -> Step {
 
 fn certificate_step(view: &View) -> Step {
     let assigned = view.assignment.role;
-    if view.is_renewal_due || assigned.is_some_and(|role| role != view.certificate_role) {
+    // A demotion revokes a manager's certificate. A node that is promoted again before it learns of
+    // the demotion sees no change of its role, only that the group does not admit it.
+    let may_be_revoked = view.manager == ManagerState::Unconfirmed;
+
+    if view.is_renewal_due
+        || may_be_revoked
+        || assigned.is_some_and(|role| role != view.certificate_role)
+    {
         Step::RenewCertificate
     } else {
         Step::SyncAutolock
@@ -299,6 +306,15 @@ mod tests {
             [RenewCertificate, SyncAutolock, Finish]
         );
         assert_eq!(round(view, |_| NoLeader), [RenewCertificate, Fail]);
+    }
+
+    #[test]
+    fn a_manager_that_the_group_has_not_admitted_asks_again_with_a_new_certificate() {
+        let view = node(Role::Manager, ManagerState::Unconfirmed);
+        assert_eq!(
+            round(view, |_| Done),
+            [RenewCertificate, SyncAutolock, ConfirmGroup, Finish]
+        );
     }
 
     #[test]

@@ -398,6 +398,26 @@ mod absent_manager_slow {
 
     #[test]
     #[ignore = "slow tier: tests/run.sh --full"]
+    fn a_manager_that_misses_its_demotion_can_be_promoted_again() {
+        let cluster = Cluster::formed(3, 0);
+        let leader = cluster.leader(0);
+        let absent = (leader + 1) % 3;
+        // The dates of certificates and revocations have a resolution of one second.
+        thread::sleep(std::time::Duration::from_secs(1));
+        cluster.isolate(&[absent]);
+        wait_manager_status(&cluster, leader, absent, &["Unreachable"]);
+        demote(&cluster, leader, absent).success("demoting the absent manager");
+        wait_manager_status(&cluster, leader, absent, &[""]);
+        let promote = ["node", "promote", &Cluster::hostname(absent)];
+        cluster.host(leader).shoal(&promote);
+
+        cluster.heal();
+
+        wait_manager_status(&cluster, leader, absent, &["Reachable"]);
+    }
+
+    #[test]
+    #[ignore = "slow tier: tests/run.sh --full"]
     fn a_pending_join_completes_when_the_manager_returns() {
         let mut cluster = Cluster::new(2);
         cluster.init(0, &[]);

@@ -36,7 +36,8 @@ mod sys;
 
 pub use capability::capability_names;
 pub use cgroup::{
-    BlockStatistic, CpuStatistics, Detail, LimitSupport, MemoryStatistics, Statistics,
+    Allowance, BlockStatistic, CpuStatistics, Detail, Footprint, LimitSupport, MemoryStatistics,
+    Statistics,
 };
 pub use child::{needs_population, open_subpath, recover_population};
 pub use client::{Changes, ContainerOutput, ContainerRoot, FakeSupervisor, Population};

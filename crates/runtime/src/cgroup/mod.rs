@@ -7,6 +7,7 @@
 //!   is cloned into its v2 group and writes `0` into the `tasks` file of each v1 group itself (0.2 ms).
 //! - Directories are found from the id alone, so whatever a dead supervisor left can be removed.
 
+mod allowance;
 mod background;
 mod custom_path;
 mod device;
@@ -18,6 +19,7 @@ mod statistics;
 mod support;
 mod write;
 
+pub use self::allowance::{Allowance, Footprint};
 pub(crate) use self::error::CgroupError;
 pub(crate) use self::group::Cgroup;
 pub(crate) use self::host::CgroupHost;

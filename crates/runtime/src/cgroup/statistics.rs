@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::fs;
 
+use super::allowance::Footprint;
 use super::group::Cgroup;
 
 /// A container's resource usage and limits. Values that the kernel does not track are 0, `None` or empty.
@@ -266,7 +267,7 @@ fn online(list: &str) -> u32 {
 }
 
 /// Parses a number. Returns `None` for `max`.
-fn number(text: Option<String>) -> Option<u64> {
+pub(super) fn number(text: Option<String>) -> Option<u64> {
     text?.trim().parse().ok()
 }
 
@@ -285,7 +286,7 @@ fn keys(text: &str) -> BTreeMap<String, u64> {
 }
 
 /// Returns one number from lines of a name and a number.
-fn value_of(text: &str, name: &str) -> Option<u64> {
+pub(super) fn value_of(text: &str, name: &str) -> Option<u64> {
     let value = |line: &str| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok();
     text.lines().find_map(value)
 }
@@ -334,6 +335,15 @@ fn block_v2(text: &str, names: [(&str, &str); 3]) -> Vec<BlockStatistic> {
 }
 
 impl Cgroup {
+    /// Returns the working set and the number of processes, or zeros if the group is gone.
+    pub(crate) fn footprint(&self) -> Footprint {
+        let processes = Files(self).either("pids", "pids.current", "pids.current");
+        Footprint {
+            memory: Statistics::brief(self).memory.working_set(),
+            processes: number(processes).unwrap_or(0),
+        }
+    }
+
     /// Returns the total CPU time, or 0 if the group is gone.
     pub(crate) fn cpu_nanos(&self) -> u64 {
         let of_v2 = || value_of(&self.read_v2("cpu.stat")?, "usage_usec")?.checked_mul(1000);

@@ -9,7 +9,7 @@ use tokio::task::spawn_blocking;
 use super::error::OperationError;
 use super::executor::join;
 use super::runtime::Runtime;
-use crate::cgroup::{Cgroup, CgroupError, CgroupHost, Detail, Statistics};
+use crate::cgroup::{Allowance, Cgroup, CgroupError, CgroupHost, Detail, Footprint, Statistics};
 use crate::errors::chain;
 use crate::paths::ContainerPaths;
 use crate::state::Phase;
@@ -54,6 +54,21 @@ impl Runtime {
             }
         };
         Ok(ids.iter().map(read).collect())
+    }
+
+    /// Reads what a container uses, or zeros if that is unknown. This blocks.
+    pub fn footprint(&self, id: &str) -> Footprint {
+        let name = self.inner.paths.container(id).group();
+        let host = self.cgroup_host();
+        host.map(|host| host.of(&name).footprint())
+            .unwrap_or_default()
+    }
+
+    /// Lowers the allowance of the `machine` to that of the containers' cgroups. This blocks.
+    pub fn allowance(&self, machine: Allowance) -> Allowance {
+        // Without cgroups, only the machine limits the containers.
+        let host = self.cgroup_host();
+        host.map_or(machine, |host| host.restrict(machine))
     }
 
     /// Changes a container's limits (`linux.resources` of the OCI spec) until it exits. A limit that is `None` is left

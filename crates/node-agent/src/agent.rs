@@ -13,6 +13,7 @@ mod memory;
 mod private_images;
 mod reconcile;
 mod report_file;
+mod room;
 mod workers;
 
 use std::{
@@ -126,6 +127,8 @@ struct Inner {
 struct Entry {
     wanted: watch::Sender<Assignment>,
     local: Arc<Mutex<LocalStatus>>,
+    /// When the worker started.
+    since: tokio::time::Instant,
     /// Keeps the task's container in the engine's table.
     _registration: Registration,
 }
@@ -133,7 +136,8 @@ struct Entry {
 impl Agent {
     /// Takes over the saved assignments, containers and networks, and runs them until a manager sends a newer set. After a
     /// reboot it first waits up to a minute for that set.
-    pub fn start(config: AgentConfig) -> Self {
+    pub fn start(mut config: AgentConfig) -> Self {
+        config.description.extensions.capacity = room::capacity(&config.engine);
         let saved = Saved::new(&config.dir, &config.volatile);
         let (description, described) = watch::channel(config.description);
         let loaded = saved.load();
@@ -151,6 +155,7 @@ impl Agent {
             description: described,
             saved: saved.clone(),
             trouble: Arc::default(),
+            turns: Default::default(),
         };
         let router_target = watch::Sender::new(None);
         let (requests, reads) =

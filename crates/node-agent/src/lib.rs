@@ -5,6 +5,7 @@
 //! Containers and networks outlive the agent, and the next agent takes them over. The engine owns the containers and knows
 //! nothing of tasks; the agent translates between the two.
 
+mod admission;
 mod agent;
 mod backups;
 mod description;

@@ -37,6 +37,9 @@ const PORT_RETRY: Duration = Duration::from_secs(1);
 pub struct View<'a> {
     /// The newest assignment set.
     pub set: &'a Arc<Assignments>,
+    /// The tasks of the [current](Progress::current) set that have a worker or may get one. The
+    /// others wait for room.
+    pub admitted: &'a [Arc<Task>],
     pub progress: &'a Progress,
     pub data_addr: Option<IpAddr>,
     /// The kernel supports WireGuard.
@@ -103,8 +106,7 @@ pub fn pass(view: &View) -> Vec<Effect> {
         return Vec::new();
     }
     let is_loaded = is_same(&progress.loaded, view.set);
-    let offline = progress.offline.as_ref().filter(|_| is_loaded);
-    let set = offline.unwrap_or(view.set);
+    let set = progress.current(view.set);
     let mut effects = Vec::new();
     if !is_same(&progress.saved, set) {
         effects.push(Effect::Save(set.clone()));
@@ -134,7 +136,7 @@ pub fn pass(view: &View) -> Vec<Effect> {
     }
     effects.push(Effect::AttachContainers(set.clone()));
 
-    let ahead = assign_tasks(view, set, &mut effects);
+    let ahead = assign_tasks(view, &mut effects);
     if !progress.has_scanned_mounts {
         effects.push(Effect::ScanMounts);
     }
@@ -151,17 +153,17 @@ pub fn pass(view: &View) -> Vec<Effect> {
 }
 
 /// Adds the effects that retire, update and start workers. Returns the tasks whose local state is newer than their state in
-/// `set`, or `None` while a task waits for its slot.
-fn assign_tasks(view: &View, set: &Assignments, effects: &mut Vec<Effect>) -> Option<Vec<TaskId>> {
-    let assigned: BTreeSet<TaskId> = set.tasks.iter().map(|task| task.id).collect();
+/// the set, or `None` while a task waits for its slot.
+fn assign_tasks(view: &View, effects: &mut Vec<Effect>) -> Option<Vec<TaskId>> {
+    let assigned: BTreeSet<TaskId> = view.admitted.iter().map(|task| task.id).collect();
     for (id, worker) in &view.workers {
         if worker.desired.is_some() && !assigned.contains(id) {
             effects.push(Effect::Retire(*id));
         }
     }
-    let occupied = occupied_slots(view, set);
+    let occupied = occupied_slots(view);
     let (mut ahead, mut is_complete) = (Vec::new(), true);
-    for task in &set.tasks {
+    for task in view.admitted {
         let is_successor = task.desired.wants_run() && !task.status.state.is_terminal();
         if is_successor && occupied.contains(&(task.service, &task.slot)) {
             is_complete = false;
@@ -190,8 +192,11 @@ fn assign_tasks(view: &View, set: &Assignments, effects: &mut Vec<Effect>) -> Op
 
 /// Returns the slots of tasks that are still active here although the managers regard them as ended. Outdated saved assignments
 /// start such tasks after a power failure. The managers do not wait for them, so the node must delay their successors.
-fn occupied_slots<'a>(view: &'a View, set: &Assignments) -> BTreeSet<(ServiceId, &'a TaskSlot)> {
-    let unfinished = set.tasks.iter().filter(|t| !t.status.state.is_terminal());
+fn occupied_slots<'a>(view: &'a View) -> BTreeSet<(ServiceId, &'a TaskSlot)> {
+    let unfinished = view
+        .admitted
+        .iter()
+        .filter(|t| !t.status.state.is_terminal());
     let unfinished: BTreeSet<TaskId> = unfinished.map(|task| task.id).collect();
     let workers = view.workers.values();
     workers
@@ -255,6 +260,14 @@ impl Progress {
     /// Whether `set` is from before a reboot and must not run yet.
     pub fn is_holding(&self, set: &Arc<Assignments>) -> bool {
         self.is_held && is_same(&self.loaded, set)
+    }
+
+    /// Returns the set that the node runs while `newest` is the newest.
+    pub fn current<'a>(&'a self, newest: &'a Arc<Assignments>) -> &'a Arc<Assignments> {
+        let offline = self.offline.as_ref();
+        offline
+            .filter(|_| is_same(&self.loaded, newest))
+            .unwrap_or(newest)
     }
 
     /// Stops waiting for a manager after a reboot, and restarts the saved tasks.
@@ -333,6 +346,7 @@ mod tests {
             });
             let mut effects = pass(&View {
                 set,
+                admitted: &self.progress.current(set).tasks,
                 progress: &self.progress,
                 data_addr: None,
                 can_encrypt: false,

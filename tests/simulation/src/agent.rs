@@ -276,6 +276,7 @@ impl World {
         });
         pass(&View {
             set,
+            admitted: &agent.progress.current(set).tasks,
             progress: &agent.progress,
             data_addr: Some(self.hosts[host].data_addr),
             can_encrypt: true,

@@ -83,6 +83,12 @@ impl TaskLogs {
         }
     }
 
+    /// Forgets the tasks that have left, and for which [`Self::keep`] will not be called.
+    pub fn forget_left(&self, has_container: &dyn Fn(&TaskId) -> bool) {
+        let mut live = self.live.lock();
+        live.retain(|id, entry| entry.is_assigned || has_container(id));
+    }
+
     /// Keeps the log of a task whose container is about to be deleted.
     pub fn keep(&self, task: &TaskId) {
         let mut live = self.live.lock();

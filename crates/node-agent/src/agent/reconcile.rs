@@ -7,10 +7,11 @@ use std::{
 };
 
 use shoal_engine::{
+    clock,
     datapath::{HostBinding, NetworkState},
     on_disk,
 };
-use shoal_types::{ContainerId, TaskId, text::error_chain, wire::Assignments};
+use shoal_types::{ContainerId, TaskId, object::Task, text::error_chain, wire::Assignments};
 use tokio::{
     task::{JoinSet, spawn_blocking},
     time::{self, Instant, MissedTickBehavior},
@@ -53,6 +54,7 @@ impl Inner {
         let mut unused = self.engine.mounted_volumes().watch_unused();
         let mut workers = JoinSet::new();
         let mut progress = self.recover().await;
+        let (mut queue, mut measured) = (self.open_queue().await, None);
         let mut resync = time::interval_at(Instant::now() + RESYNC, RESYNC);
         resync.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let (mut peers, mut probe_paths_at) = (Vec::new(), Instant::now());
@@ -76,11 +78,16 @@ impl Inner {
             silent.mark_unchanged();
             let configs = network::per_node::configs(&set);
             self.engine.networks().set_swarm_configs(configs);
-            let (effects, target) = self.plan(&set, &progress);
+            self.admit(&mut queue, progress.current(&set), &mut measured)
+                .await;
+            let (effects, target) = self.plan(&set, queue.admitted(), &progress);
             let is_partial = matches!(effects.last(), Some(Effect::ReservePorts(_)));
             for effect in effects {
                 if disk.postpones(&effect) {
                     continue;
+                }
+                if matches!(effect, Effect::Report(_)) {
+                    queue.report_again();
                 }
                 let succeeded = self
                     .execute(&effect, &target, &mut workers, &mut disk)
@@ -90,10 +97,12 @@ impl Inner {
             if is_partial {
                 continue;
             }
+            queue.report(clock::now());
             if peers != set.peers {
                 (peers, probe_paths_at) = (set.peers.clone(), Instant::now());
             }
-            let retry = progress.retry_after();
+            let retry = [progress.retry_after(), queue.retry_after()];
+            let retry = retry.into_iter().flatten().min();
 
             // Every branch is cancel-safe: the watch channels and the join set lose no events, and a full pass runs after any
             // branch.
@@ -149,10 +158,15 @@ impl Inner {
         progress
     }
 
-    fn plan(&self, set: &Arc<Assignments>, progress: &Progress) -> (Vec<Effect>, Target) {
+    fn plan(
+        &self,
+        set: &Arc<Assignments>,
+        admitted: &[Arc<Task>],
+        progress: &Progress,
+    ) -> (Vec<Effect>, Target) {
         let (mut ended, mut host_ports) = (BTreeMap::new(), BTreeMap::new());
         let tasks = self.tasks.lock();
-        for task in &set.tasks {
+        for task in admitted {
             let entry = tasks.get(&task.id);
             if entry.is_none() && !task.status.state.is_terminal() {
                 ended.extend(self.saved.end_of(&task.id).map(|status| (task.id, status)));
@@ -174,6 +188,7 @@ impl Inner {
         let can_encrypt = self.description.borrow().extensions.tunnel_key.is_some();
         let view = View {
             set,
+            admitted,
             progress,
             data_addr,
             can_encrypt,
@@ -231,6 +246,10 @@ impl Inner {
         self.engine
             .set_log_limit(set.extensions.log_limit, set.extensions.unlimited_logs);
         self.assign_logs(set);
+        let workers: BTreeSet<TaskId> = self.tasks.lock().keys().copied().collect();
+        self.engine
+            .task_logs()
+            .forget_left(&|id| workers.contains(id));
 
         // Save this node's own task statuses. After the agent restarts, a running task then stays reachable until its new
         // worker has inspected it.
@@ -355,10 +374,8 @@ impl Inner {
     }
 
     async fn sweep(self: Arc<Self>, set: Arc<Assignments>) -> bool {
-        on_disk(|| {
-            self.saved
-                .prune(|id| set.tasks.iter().any(|task| task.id.as_str() == id));
-        });
+        let ids: BTreeSet<&str> = set.tasks.iter().map(|task| task.id.as_str()).collect();
+        on_disk(|| self.saved.prune(|id| ids.contains(id)));
         let assigned = set.tasks.iter().map(|task| task.id.container());
         let assigned: BTreeSet<ContainerId> = assigned.collect();
         let is_forgotten = |owner: &ContainerId| {

@@ -1,15 +1,22 @@
 //! Starts a worker for each task, and passes it the task's desired state.
 
-use std::sync::Arc;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use parking_lot::Mutex;
 use shoal_engine::driver;
-use shoal_types::{TaskId, TaskState, TaskStatus, object::Task};
-use tokio::{sync::watch, task::JoinSet};
+use shoal_types::{
+    Slot, TaskId, TaskState, TaskStatus,
+    object::{Task, TaskSlot},
+};
+use tokio::{sync::watch, task::JoinSet, time::Instant};
 use tracing::{Instrument, info_span};
 
 use super::{Entry, Inner, commands::TaskContainer};
 use crate::{
+    admission::FEW,
     pass::WorkerView,
     task::{
         requests::Requests,
@@ -58,6 +65,8 @@ impl Inner {
             status: status.clone(),
             is_removed: false,
             updated: self.saved.updated_of(&task.id),
+            running_since: None,
+            is_surplus: !self.engine.is_in_memory() && is_surplus(task, &tasks),
         };
         let local = Arc::new(Mutex::new(local));
         let (sender, receiver) = watch::channel(Assignment::Task(task.clone()));
@@ -79,11 +88,30 @@ impl Inner {
         );
         let entry = Entry {
             wanted: sender,
+            since: Instant::now(),
             local: local.clone(),
             _registration: TaskContainer::register(self, task, local, requests),
         };
         tasks.insert(task.id, entry);
     }
+}
+
+/// Returns whether the service has [`FEW`] active tasks here in lower slots. A restart or an update
+/// keeps the slot, so the same replicas stay protected.
+fn is_surplus(task: &Task, workers: &BTreeMap<TaskId, Entry>) -> bool {
+    if !matches!(task.slot, TaskSlot::Slot(Slot(number)) if number >= FEW) {
+        return false;
+    }
+
+    let mut lower = BTreeSet::new();
+    workers.values().any(|entry| {
+        let local = entry.local.lock();
+        let is_sibling = local.task.service == task.service && !local.status.state.is_terminal();
+        if is_sibling && local.task.slot < task.slot {
+            lower.insert(local.task.slot.clone());
+        }
+        lower.len() as u64 >= FEW
+    })
 }
 
 /// Removes a task's entry when its worker ends. If the task is still assigned, the next pass starts another worker.

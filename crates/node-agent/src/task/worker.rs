@@ -32,7 +32,7 @@ use shoal_types::{
     text::error_chain,
     wire::Assignments,
 };
-use tokio::sync::watch;
+use tokio::{sync::watch, time::Instant};
 use tracing::warn;
 
 use self::{alone::Restarts, owner::OwnerWatch};
@@ -53,6 +53,7 @@ pub(crate) struct WorkerContext {
     pub(crate) leases: Arc<crate::lease::Leases>,
     pub(crate) measurements: Arc<crate::measure::Measurements>,
     pub(crate) outbox: Arc<Outbox>,
+    pub(crate) turns: crate::admission::Turns,
     pub(crate) description: watch::Receiver<NodeDescription>,
     pub(crate) saved: Saved,
     /// The last session error, while there is no session.
@@ -101,6 +102,10 @@ pub(crate) struct LocalStatus {
     pub(crate) is_removed: bool,
     /// The `HostConfig` fields that `update` has changed on its container.
     pub(crate) updated: serde_json::Map<String, serde_json::Value>,
+    /// When this worker first saw the program run.
+    pub(crate) running_since: Option<Instant>,
+    /// The service has enough other tasks on the node to lose this one if memory runs out.
+    pub(crate) is_surplus: bool,
 }
 
 impl LocalStatus {
@@ -370,6 +375,7 @@ impl Workload for Worker {
 
     fn settled(&mut self, observed: &Observation) {
         if let Some(process) = observed.running() {
+            self.local().running_since.get_or_insert_with(Instant::now);
             self.update_probe(process.pid);
             self.watch_first_start(process.pid);
             let (set, _) = self.context.newest();

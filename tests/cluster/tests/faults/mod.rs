@@ -11,6 +11,7 @@ mod harness;
 mod linearizable;
 mod node_loss;
 mod outages;
+mod overload_slow;
 mod recovery;
 mod recovery_slow;
 mod service_crashes;

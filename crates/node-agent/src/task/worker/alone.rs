@@ -192,6 +192,7 @@ impl Worker {
         shoal_engine::on_disk(|| saved.forget_run(&self.id));
         self.update_local(|local| {
             (local.health, local.was_healthy, local.is_removed) = (None, false, false);
+            local.running_since = None;
         });
         self.set_status(TaskStatus {
             state: TaskState::Accepted,

@@ -36,6 +36,8 @@ use crate::{images::FetchError, task::host_paths};
 /// The delay before the holders of a cluster image are asked again doubles from the minimum to the maximum.
 const MIN_RETRY: Duration = Duration::from_millis(500);
 const MAX_RETRY: Duration = Duration::from_secs(8);
+/// The OOM killer ends a surplus replica before any other task, but after forks and build steps.
+const SURPLUS_OOM_SCORE: i32 = 900;
 
 /// Returns whether the task must not have a container yet, because creating it would affect the
 /// volumes of its predecessor.
@@ -118,6 +120,9 @@ impl Worker {
             Arc::new(blueprint::subject(task, Some(image), &set, &node));
         let mut blueprint =
             blueprint::blueprint(task, Some(image), &node).map_err(StepError::permanent)?;
+        if self.local().is_surplus && blueprint.spec.oom_score_adj == 0 {
+            blueprint.spec.oom_score_adj = SURPLUS_OOM_SCORE;
+        }
         // The secrets were there for the files, so they are missing only if the task is stopping.
         variables::expand(&mut blueprint.spec.env, task, &set).map_err(StepError::transient)?;
         // As the default runtime, NVIDIA's adds the reserved GPUs itself.
@@ -158,11 +163,10 @@ impl Worker {
             variables: Vec::new(),
         };
         let endpoints = self.endpoints(task);
-        Box::pin(
-            self.container
-                .create(&blueprint, image, context, files, &endpoints),
-        )
-        .await?;
+        let create = self
+            .container
+            .create(&blueprint, image, context, files, &endpoints);
+        self.context.turns.take(Box::pin(create)).await?;
 
         self.remember_host_paths(task);
         Ok(())

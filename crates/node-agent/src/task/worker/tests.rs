@@ -35,6 +35,7 @@ async fn a_task_runs_until_it_is_shut_down_and_leaves_nothing_once_unassigned() 
         taken: watch::channel(BTreeMap::new()).1,
         loaded: None,
         trouble: Arc::default(),
+        turns: Default::default(),
     };
     let local = LocalStatus {
         task: Arc::new(task.clone()),
@@ -44,6 +45,8 @@ async fn a_task_runs_until_it_is_shut_down_and_leaves_nothing_once_unassigned() 
         was_healthy: false,
         is_removed: false,
         updated: serde_json::Map::new(),
+        running_since: None,
+        is_surplus: false,
     };
     let (assignment, updates) = watch::channel(Assignment::Task(local.task.clone()));
     let (local, changed) = (Arc::new(Mutex::new(local)), watch::Sender::new(0));

@@ -6,6 +6,7 @@ use std::{
     time::Duration,
 };
 
+use futures_util::FutureExt;
 use shoal_engine::{
     clock,
     datapath::{HostBinding, NetworkState},
@@ -62,6 +63,13 @@ impl Inner {
         let mut disk = DiskWork::default();
         // Wait for the first assignment set. Until then, existing containers keep running.
         while assignments.wait_for(Option::is_some).await.is_ok() {
+            // A busy node would otherwise choose these branches below only after several passes, and
+            // new tasks would wait that long for their set to be saved.
+            if let Some((effect, succeeded)) = disk.finished().now_or_never() {
+                progress.record(effect, succeeded);
+            }
+            while workers.try_join_next().is_some() {}
+
             // A restored manager can catch up with this node's generation within the same epoch.
             let is_ahead = described.borrow_and_update().extensions.is_ahead;
             if std::mem::replace(&mut was_ahead, is_ahead) && !is_ahead {

@@ -27,7 +27,10 @@ use std::{
     },
 };
 
-use futures_util::{future::BoxFuture, stream::BoxStream};
+use futures_util::{
+    future::{BoxFuture, join},
+    stream::BoxStream,
+};
 use parking_lot::Mutex;
 use shoal_engine::{
     Ending, Engine, LogRecord, Registration,
@@ -429,7 +432,14 @@ impl Agent {
         }
         self.inner.tasks.lock().clear();
         // A stalled disk must not keep the daemon from ending.
-        let saved = self.inner.context.measurements.save();
+        let saved = self.inner.saved.clone();
+        let compacted = tokio::task::spawn_blocking(move || {
+            if let Err(error) = saved.compact() {
+                let error = error_chain(&error);
+                warn!(error, "failed to compact the saved assignments");
+            }
+        });
+        let saved = join(self.inner.context.measurements.save(), compacted);
         let _ = tokio::time::timeout(std::time::Duration::from_secs(2), saved).await;
     }
 

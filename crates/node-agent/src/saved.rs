@@ -3,6 +3,8 @@
 //!
 //! Only the end of a scheduled run is flushed, because other saved state is not trusted after a reboot (see `restart`).
 
+mod set_file;
+
 use std::{
     collections::BTreeSet,
     fs,
@@ -16,12 +18,12 @@ use parking_lot::Mutex;
 use serde_json::{Map, Value};
 use sha2::{Digest, Sha256};
 use shoal_engine::{boot_id, on_disk};
-use shoal_fs::Durability;
 use shoal_transport::codec;
 use shoal_types::{
     ContainerId, TaskId, TaskStatus, image::ImageRole, spec::PortConfig, wire::Assignments,
 };
-use tracing::warn;
+
+use self::set_file::SetFile;
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum SaveError {
@@ -33,7 +35,7 @@ pub(crate) enum SaveError {
 
 #[derive(Debug, Clone)]
 pub(crate) struct Saved {
-    path: PathBuf,
+    set: Arc<Mutex<SetFile>>,
     /// One marker file per task whose container was healthy, so that it keeps serving across a restart.
     healthy: PathBuf,
     /// One file per ended task with its final status, so that it does not start again.
@@ -54,7 +56,7 @@ impl Saved {
     /// `volatile` is a directory that is empty after a reboot.
     pub(crate) fn new(directory: &Path, volatile: &Path) -> Self {
         let saved = Self {
-            path: directory.join("assignments"),
+            set: Arc::new(Mutex::new(SetFile::new(directory.join("assignments")))),
             healthy: directory.join("healthy"),
             ended: directory.join("ended"),
             ports: directory.join("ports"),
@@ -85,21 +87,7 @@ impl Saved {
 
     /// Loads the saved set. Returns `None` if it is missing or unreadable; a manager sends it again.
     pub(crate) fn load(&self) -> Option<Arc<Assignments>> {
-        let bytes = match fs::read(&self.path) {
-            Ok(bytes) => bytes,
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return None,
-            Err(error) => {
-                warn!(path = %self.path.display(), %error, "failed to read the saved assignments");
-                return None;
-            }
-        };
-        match codec::decode::<Assignments>(&bytes) {
-            Ok(set) => Some(Arc::new(set)),
-            Err(error) => {
-                warn!(path = %self.path.display(), %error, "failed to decode the saved assignments");
-                None
-            }
-        }
+        self.set.lock().load().map(Arc::new)
     }
 
     /// Replaces the saved set.
@@ -116,9 +104,12 @@ impl Saved {
         if let Some(router) = &mut public.extensions.router {
             router.redact();
         }
-        let bytes = codec::encode(&public)?;
-        shoal_fs::replace(&self.path, &bytes, Durability::Unflushed)
-            .map_err(|source| SaveError::Write(self.path.clone(), source))
+        self.set.lock().store(public)
+    }
+
+    /// Leaves the saved set in a form that the previous release can read.
+    pub(crate) fn compact(&self) -> Result<(), SaveError> {
+        self.set.lock().compact()
     }
 
     pub(crate) fn is_healthy(&self, task: &TaskId) -> bool {
@@ -260,12 +251,7 @@ impl Saved {
     }
 
     pub(crate) fn forget(&self) -> Result<(), SaveError> {
-        match fs::remove_file(&self.path) {
-            Err(source) if source.kind() != io::ErrorKind::NotFound => {
-                Err(SaveError::Write(self.path.clone(), source))
-            }
-            _ => Ok(()),
-        }
+        self.set.lock().remove()
     }
 }
 
@@ -293,6 +279,10 @@ mod tests {
             secrets: vec![Arc::new(secret)],
             ..Assignments::default()
         };
+        // The second set is saved as a change.
+        let mut first = Assignments::default();
+        first.extensions.trusted_roots = vec!["a root".repeat(100)];
+        saved.store(&first).unwrap();
         saved.store(&set).unwrap();
         let bytes = fs::read(directory.path().join("assignments")).unwrap();
         assert!(!bytes.windows(5).any(|w| w == b"do no"));

@@ -175,7 +175,8 @@ mod periodic_slow {
     fn the_doctor_command_warns_when_a_node_cannot_save_its_task_assignments() {
         let host = host_with_services();
         // A directory at this path makes the write fail.
-        let obstacle = Path::new(&host.data_root()).join("agent/assignments.new");
+        let obstacle = Path::new(&host.data_root()).join("agent/assignments");
+        fs::remove_file(&obstacle).unwrap();
         fs::create_dir(&obstacle).unwrap();
         host.shoal(&["service", "scale", "--detach", "two=2"]);
         host.wait_running("two", 2);

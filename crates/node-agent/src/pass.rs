@@ -13,14 +13,14 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    net::IpAddr,
+    net::{IpAddr, Ipv4Addr},
     sync::Arc,
     time::Duration,
 };
 
 use shoal_engine::datapath::{HostBinding, HostPort, NetworkState, PortUser};
 use shoal_types::{
-    Desired, Generation, ServiceId, TaskId, TaskState, TaskStatus,
+    Desired, Generation, NetworkId, ServiceId, TaskId, TaskState, TaskStatus,
     object::{Task, TaskSlot},
     spec::PortConfig,
     wire::Assignments,
@@ -112,27 +112,9 @@ pub fn pass(view: &View) -> Vec<Effect> {
         effects.push(Effect::Save(set.clone()));
     }
 
-    let nodes = network::Nodes::of(set, view.data_addr)
-        .encrypting(set, view.can_encrypt)
-        .avoiding(view.silent_nodes);
-    let workers = view.workers.values();
-    let gone = network::gone(set, workers.map(|worker| (&*worker.task, worker.reachable)));
-    let mut networks = network::desired(
-        set,
-        &gone,
-        view.host_ports,
-        &nodes,
-        &mut progress.names.lock(),
-    );
-    let published = network::published(&networks);
-    if progress.reserved.as_ref() != Some(&published) {
-        effects.push(Effect::ReservePorts(published));
+    effects.extend(change_networks(view, set));
+    if matches!(effects.last(), Some(Effect::ReservePorts(_))) {
         return effects;
-    }
-    network::skip_taken(&mut networks, view.taken_ports);
-    if progress.networks.as_ref() != Some(&networks) {
-        let problems = nodes.problems;
-        effects.push(Effect::ApplyNetworks { networks, problems });
     }
     effects.push(Effect::AttachContainers(set.clone()));
 
@@ -150,6 +132,61 @@ pub fn pass(view: &View) -> Vec<Effect> {
     }
     effects.push(Effect::Acknowledge(set.generation));
     effects
+}
+
+/// Everything that the desired networks are computed from.
+#[derive(Debug)]
+struct NetworkInputs {
+    set: Arc<Assignments>,
+    nodes: network::Nodes,
+    gone: BTreeSet<(NetworkId, Ipv4Addr)>,
+    host_ports: BTreeMap<TaskId, Vec<PortConfig>>,
+    taken_ports: BTreeMap<HostPort, PortUser>,
+    /// The networks that result from them have been applied.
+    is_applied: bool,
+}
+
+/// Returns the next effect that the networks need. Most passes follow a step of a task that changes
+/// none of their inputs, and must not cost time for each of the node's networks.
+fn change_networks(view: &View, set: &Arc<Assignments>) -> Option<Effect> {
+    let progress = view.progress;
+    let nodes = network::Nodes::of(set, view.data_addr)
+        .encrypting(set, view.can_encrypt)
+        .avoiding(view.silent_nodes);
+    let workers = view.workers.values();
+    let gone = network::gone(set, workers.map(|worker| (&*worker.task, worker.reachable)));
+
+    let mut inputs = progress.network_inputs.lock();
+    let is_unchanged = inputs.as_ref().is_some_and(|last| {
+        last.is_applied
+            && Arc::ptr_eq(&last.set, set)
+            && (&last.nodes, &last.gone) == (&nodes, &gone)
+            && (&last.host_ports, &last.taken_ports) == (view.host_ports, view.taken_ports)
+    });
+    if is_unchanged && progress.reserved.is_some() && progress.networks.is_some() {
+        return None;
+    }
+    *inputs = None;
+
+    let mut names = progress.names.lock();
+    let mut networks = network::desired(set, &gone, view.host_ports, &nodes, &mut names);
+    let published = network::published(&networks);
+    if progress.reserved.as_ref() != Some(&published) {
+        return Some(Effect::ReservePorts(published));
+    }
+    network::skip_taken(&mut networks, view.taken_ports);
+
+    let is_applied = progress.networks.as_ref() == Some(&networks);
+    let problems = nodes.problems.clone();
+    *inputs = Some(NetworkInputs {
+        set: set.clone(),
+        nodes,
+        gone,
+        host_ports: view.host_ports.clone(),
+        taken_ports: view.taken_ports.clone(),
+        is_applied,
+    });
+    (!is_applied).then_some(Effect::ApplyNetworks { networks, problems })
 }
 
 /// Adds the effects that retire, update and start workers. Returns the tasks whose local state is newer than their state in
@@ -235,8 +272,9 @@ pub struct Progress {
     /// The networks that were last applied to the kernel, or `None` if they must be applied again.
     networks: Option<Vec<NetworkState>>,
     has_failed_networks: bool,
-    /// This only saves work, and never changes the result of a pass.
+    /// These two only save work, and never change the result of a pass.
     names: parking_lot::Mutex<network::NameCache>,
+    network_inputs: parking_lot::Mutex<Option<NetworkInputs>>,
     has_scanned_mounts: bool,
     /// The cluster's epoch in the last pass.
     epoch: u64,
@@ -302,6 +340,9 @@ impl Progress {
             Effect::ApplyNetworks { networks, .. } => {
                 (self.networks, self.has_failed_networks) =
                     (succeeded.then_some(networks), !succeeded);
+                if let Some(inputs) = self.network_inputs.get_mut() {
+                    inputs.is_applied = succeeded;
+                }
             }
             Effect::ScanMounts => self.has_scanned_mounts = succeeded,
             // This precedes the report in every pass.
@@ -424,6 +465,25 @@ mod tests {
             ]
         );
         assert_eq!(node.progress.retry_after(), None);
+    }
+
+    #[test]
+    fn networks_are_computed_again_only_for_other_inputs() {
+        let (set, mut node) = (Arc::default(), Node::default());
+        node.reconcile(&set, |_| false);
+
+        // Only a pass that computes the networks notices that this port is not wanted.
+        let port = HostBinding {
+            port: (shoal_engine::datapath::Protocol::Tcp, 80),
+            addr: None,
+        };
+        node.progress.reserved = Some([port].into());
+        let release = ReservePorts(BTreeSet::new());
+        assert!(!node.reconcile(&set, |_| false).contains(&release));
+        assert!(
+            node.reconcile(&Arc::default(), |_| false)
+                .contains(&release)
+        );
     }
 
     #[test]

@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use shoal_backoff::Backoff;
 use shoal_engine::image::ProgressSink;
-use shoal_types::{image::ImageRole, text::error_chain};
+use shoal_types::{image::ImageRole, text::error_chain, wire::Assignments};
 use tokio::time::timeout;
 use tracing::{info, warn};
 
@@ -68,10 +68,20 @@ impl Inner {
     async fn wait_for_missing(&self, condition: impl Fn(&BTreeSet<String>) -> bool) {
         let mut assignments = self.assignments.subscribe();
         let mut stored = self.engine.images().watch();
-        while !condition(&self.missing_copies()) {
+        loop {
+            let (checked, _) = self.context.newest();
+            if condition(&self.missing_copies()) {
+                return;
+            }
+
+            // Each image costs a lookup, and most sets change none of them.
+            let has_other_images = |set: &Option<Arc<Assignments>>| {
+                set.as_ref()
+                    .is_some_and(|set| set.extensions.images != checked.extensions.images)
+            };
             // Cancel-safe. The senders live as long as `self`.
             tokio::select! {
-                _ = assignments.changed() => {}
+                _ = async { assignments.wait_for(has_other_images).await.is_ok() } => {}
                 _ = stored.changed() => {}
             }
         }

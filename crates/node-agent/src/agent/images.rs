@@ -2,7 +2,11 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use shoal_types::image::{CopyStatus, ImageRole, digest_of};
+use shoal_types::{
+    Generation,
+    image::{CopyStatus, ImageRole, digest_of},
+    wire::Assignments,
+};
 
 use super::Inner;
 
@@ -13,12 +17,22 @@ impl Inner {
         let mut stored = self.engine.images().watch();
         let mut failed = self.failed_copies.subscribe();
         loop {
+            let (reported, was_from_manager) = self.context.newest();
             self.report_images();
-            // Cancel-safe. The senders live as long as `self`.
-            tokio::select! {
-                _ = assignments.changed() => {}
-                _ = stored.changed() => {}
-                _ = failed.changed() => {}
+            loop {
+                // Cancel-safe. The senders live as long as `self`.
+                tokio::select! {
+                    _ = assignments.changed() => {}
+                    _ = stored.changed() => break,
+                    _ = failed.changed() => break,
+                }
+                // Each image costs a lookup, and most sets change none of them.
+                let (set, _) = self.context.newest();
+                let was_provisional = !was_from_manager || reported.generation == Generation(0);
+                if was_provisional || set.extensions.images != reported.extensions.images {
+                    break;
+                }
+                self.report_task_volumes(&set);
             }
         }
     }
@@ -44,8 +58,11 @@ impl Inner {
         });
         let copies: BTreeMap<String, CopyStatus> = copies.collect();
         self.describe(|node| &mut node.extensions.images, copies);
+        self.report_task_volumes(&set);
+    }
 
-        // Images declare volumes, so this also changes when an image arrives.
+    /// Images declare volumes, so this also changes when an image arrives.
+    fn report_task_volumes(&self, set: &Assignments) {
         let services = crate::task::mounts::services_with_task_volumes(&self.engine, &set.tasks);
         self.describe(|node| &mut node.extensions.task_volumes, services);
     }

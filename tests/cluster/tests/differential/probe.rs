@@ -346,7 +346,8 @@ fn is_host_device(path: &str) -> bool {
         return false;
     };
     let Ok(metadata) = Path::new(path).symlink_metadata() else {
-        return false;
+        // Another test has removed its loop device since the probe saw it.
+        return name.starts_with("loop");
     };
     let kind = metadata.file_type();
     let is_standard = STANDARD_DEVICES.split(' ').any(|standard| standard == name)

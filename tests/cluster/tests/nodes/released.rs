@@ -99,7 +99,13 @@ fn the_daemon_can_use_data_roots_written_by_earlier_releases() {
         fs::remove_file(data.join("instance")).unwrap();
         let host = host.into_local();
 
-        let pids = host.wait_running("web", 2);
+        // The stored tasks count as running until the node has reported that they are gone.
+        let has_secret = |pid: &u32| fs::exists(format!("/proc/{pid}/root/run/secrets/key"));
+        let pids = wait_for(
+            "two new tasks of web",
+            || host.task_pids("web"),
+            |pids| pids.len() == 2 && pids.iter().all(|pid| has_secret(pid).unwrap_or(false)),
+        );
         let objects = fs::read(release.join("objects.json")).unwrap();
         let objects: Value = serde_json::from_slice(&objects).unwrap();
         let mut found = Vec::new();

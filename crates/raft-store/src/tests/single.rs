@@ -348,7 +348,7 @@ async fn a_raised_feature_level_survives_a_restart() {
 }
 
 #[tokio::test]
-async fn the_store_refuses_backward_incompatible_commands() {
+async fn the_store_refuses_a_feature_level_that_a_node_lacks() {
     let dir = tempfile::tempdir().expect("a directory");
     let store = lone(config(dir.path())).await;
     let command = |change| Command {
@@ -356,16 +356,17 @@ async fn the_store_refuses_backward_incompatible_commands() {
         changes: vec![change],
     };
     let old = Change::CreateNode(Box::new(super::released::old_node()));
-    let before = store.propose(command(old)).await.expect("new");
+    store.propose(command(old)).await.expect("new");
+    let cluster = Cluster::new(ClusterId::from_random([1; 17]), Trust::default());
+    let create = Change::CreateCluster(Box::new(cluster));
+    store.propose(command(create)).await.expect("new");
 
-    let mut cluster = Cluster::new(ClusterId::from_random([1; 17]), Trust::default());
-    cluster.extensions.unlimited_logs = true;
-    let refused = store.propose(command(Change::CreateCluster(Box::new(cluster))));
+    let refused = store.propose(command(Change::RaiseFeatureLevel(FeatureLevel::FLOOR)));
     assert!(matches!(
         refused.await,
         Err(ProposeError::Rejected(Rejection::NodeTooOld { .. }))
     ));
-    assert_eq!(store.state().version(), before.version);
+    assert_eq!(store.state().feature_level(), FeatureLevel::default());
     store.shutdown().await;
 }
 

@@ -33,7 +33,7 @@ pub(crate) enum AllocateError {
     NoAddress { network: String, range: Ipv4Net },
     #[error(
         "{} in network {network}, which keeps the last addresses of {range} for its other services: \
-         use a network with a larger --subnet",
+         reduce the replicas, or use a network with a larger --subnet",
         TaskStatus::NO_ROOM
     )]
     NoSpareAddress { network: String, range: Ipv4Net },
@@ -48,4 +48,15 @@ pub(crate) enum AllocateError {
          set --subnet, or remove unused networks"
     )]
     NoSubnet { pools: String, prefix: u8 },
+}
+
+impl AllocateError {
+    /// Returns the error of a task that waits. A full network counts as a lack of room, which is
+    /// reported at once.
+    pub(crate) fn for_task(&self) -> String {
+        match self {
+            Self::NoAddress { .. } => format!("{}: {self}", TaskStatus::NO_ROOM),
+            _ => self.to_string(),
+        }
+    }
 }

@@ -162,7 +162,7 @@ impl Planner {
                 task.status.message = "pending task scheduling".into();
                 task.status.err.clear();
             }
-            Err(error) => task.status.err = error.to_string(),
+            Err(error) => task.status.err = error.for_task(),
         }
     }
 

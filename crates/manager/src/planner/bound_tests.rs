@@ -216,6 +216,25 @@ fn a_mistyped_count_leaves_addresses_to_the_other_published_services() {
 }
 
 #[test]
+fn tasks_still_lack_room_when_the_last_addresses_are_taken() {
+    let mut world = World::new(0);
+    world.create(SITE, 1, publishing(80));
+    world.create(HUGE, 1000, publishing(81));
+    world.settle();
+    world.scale(SITE, 16);
+    world.settle();
+    world.create(HUGE + 1, 32, publishing(82));
+    world.settle();
+
+    let waiting = world.state.tasks().filter(|task| is_waiting(task));
+    let statuses: Vec<_> = waiting.map(|task| &task.status).collect();
+    assert!(statuses.iter().any(|own| own.err.contains("is used up")));
+    for status in statuses {
+        assert_eq!(status.cause(), Some(TaskCause::NoRoom), "{}", status.err);
+    }
+}
+
+#[test]
 fn a_node_that_an_earlier_release_has_overloaded_still_restarts_other_services() {
     let mut world = World::new(100);
     world.create(SITE, 2, on_host);

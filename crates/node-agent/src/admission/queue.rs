@@ -397,7 +397,10 @@ impl<'a> Service<'a> {
             return (replacements, restarts);
         };
         let mut slots: BTreeMap<&TaskSlot, Vec<&TaskStatus>> = BTreeMap::new();
-        for own in &self.occupants {
+        // A task that is stopped before it has started leaves no room for its successor.
+        let has_had_room =
+            |own: &&&Occupant| own.task.desired.wants_run() || own.status.state >= TaskState::Ready;
+        for own in self.occupants.iter().filter(has_had_room) {
             slots.entry(&own.task.slot).or_default().push(&own.status);
         }
 

@@ -270,6 +270,21 @@ async fn on_a_full_node_tasks_are_updated_and_restarted_unless_memory_ran_out() 
 }
 
 #[tokio::test(start_paused = true)]
+async fn an_update_does_not_start_the_replicas_that_wait_for_room() {
+    let mut node = Node::new(footprint(120, 1), Leftovers::default());
+    node.assign(replicas(1, 20));
+    node.settle();
+    assert!(node.workers.len() < 20);
+
+    let tasks = &mut Arc::make_mut(&mut node.set).tasks;
+    Arc::make_mut(&mut tasks[19]).desired = Desired::Shutdown;
+    assert_eq!(node.pass().len(), 1, "a worker ends the stopped task");
+    node.assign([replica(1, 20, 1)].into_iter());
+
+    assert_eq!(node.pass(), []);
+}
+
+#[tokio::test(start_paused = true)]
 async fn tasks_that_wait_for_something_else_delay_no_other_service() {
     let mut node = Node::new(footprint(1, 1), Leftovers::default());
     node.assign(replicas(1, 1000));

@@ -28,6 +28,9 @@ const SERVERS: usize = 3;
 const LIMIT: Duration = Duration::from_mins(30);
 /// Each poll starts Nomad's client program, but costs the servers only a small read.
 const POLL: Duration = Duration::from_secs(2);
+/// A client creates cgroups that outlive it, and does not start without a place for them.
+const HIDE_CGROUPS: &str = "mount -t tmpfs none /sys/fs/cgroup && mkdir /sys/fs/cgroup/cpuset \
+    && echo 0 >/sys/fs/cgroup/cpuset/cpuset.mems";
 
 pub(super) struct Cluster {
     /// The servers, and then the clients. They end before the switch.
@@ -100,8 +103,7 @@ impl Cluster {
         let environment = [
             ("SANDBOX_NAME", name.as_str()),
             ("SANDBOX_NICE", nice),
-            // A client would otherwise create cgroups that outlive it.
-            ("SANDBOX_SETUP", "umount -l /sys/fs/cgroup"),
+            ("SANDBOX_SETUP", HIDE_CGROUPS),
         ];
         let environment = environment.map(|(key, value)| (key.into(), value.into()));
         let args: [OsString; 3] = ["agent".into(), "-config".into(), file.into()];

@@ -24,7 +24,7 @@ use super::{
 use crate::outbox::Outbox;
 
 /// A task that takes longer to start waits for something. A shorter wait is not reported.
-const PATIENCE: Duration = Duration::from_secs(2);
+const SLOW_START: Duration = Duration::from_secs(2);
 /// How often the node is measured while a task waits for others to grow.
 const GROWTH_INTERVAL: Duration = Duration::from_millis(250);
 /// The most waiting tasks that report their reason, because the managers store each status.
@@ -222,7 +222,7 @@ impl Queue {
         let delays = decision.waits.iter().filter_map(|wait| match (*wait)? {
             Wait::Capacity => None,
             Wait::Growth if is_growing || self.offered > 0 => Some(GROWTH_INTERVAL),
-            Wait::Growth | Wait::Turn | Wait::Memory | Wait::Processes => Some(PATIENCE),
+            Wait::Growth | Wait::Turn | Wait::Memory | Wait::Processes => Some(SLOW_START),
         });
         self.retry = delays.min();
     }
@@ -258,7 +258,7 @@ impl Queue {
         let share = MAX_EXPLAINED.div_ceil(self.lines.len().max(1));
         for line in self.lines.values() {
             let reason = match line.wait {
-                Some(Wait::Turn | Wait::Growth) if line.since.elapsed() >= PATIENCE => Told::Turn,
+                Some(Wait::Turn | Wait::Growth) if line.since.elapsed() >= SLOW_START => Told::Turn,
                 Some(Wait::Turn | Wait::Growth) | None => continue,
                 Some(lack) => Told::NoRoom(lack),
             };
@@ -363,7 +363,7 @@ impl<'a> Service<'a> {
                 u64::from(state < TaskState::Starting && !is_held && has_next_image);
 
             match own.running_for {
-                None if is_held || own.age >= PATIENCE => demand.parked += 1,
+                None if is_held || own.age >= SLOW_START => demand.parked += 1,
                 Some(time) if time >= GROWTH => {}
                 _ => {
                     let used = measured.tasks.get(&own.task.id);
